@@ -116,12 +116,12 @@ impl CallResult {
 }
 
 #[derive(Debug)]
-struct RunningCallback {
-    lane: CallLane,
-    call: HostCall,
+pub(super) struct RunningCallback {
+    pub(super) lane: CallLane,
+    pub(super) call: HostCall,
     started_at: LocalTime,
     timeout: Duration,
-    is_overdue: bool,
+    pub(super) is_overdue: bool,
 }
 
 impl RunningCallback {
@@ -182,9 +182,8 @@ impl CallTable {
         self.callbacks.values().map(|running| &running.call)
     }
 
-    /// Returns a running host callback, and its lane.
-    pub(super) fn callback(&self, id: CallId) -> Option<(&CallLane, &HostCall)> {
-        self.callbacks.get(&id).map(|running| (&running.lane, &running.call))
+    pub(super) fn callback(&self, id: CallId) -> Option<&RunningCallback> {
+        self.callbacks.get(&id)
     }
 
     /// Returns whether a `follow` or `promote` callback is running for the group `name`.

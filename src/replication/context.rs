@@ -15,8 +15,9 @@ use crate::base::text::truncated;
 use crate::base::{CollectTree, LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
-    GroupId, GroupProgress, GroupReplica, GroupRow, HostStage, NOTE_MAX, NodeRow, PrimaryOp,
-    PromiseUse, Promotion, ReplicaId, ReplicationOp, ReplicationTable, ShardRange, group_lock_key,
+    GroupId, GroupProgress, GroupReplica, GroupRow, HostSpec, HostStage, NOTE_MAX, NodeState,
+    PrimaryOp, PromiseUse, Promotion, ReplicaId, ReplicationOp, ReplicationTable, ShardRange,
+    group_lock_key,
 };
 
 /// A group's primary.
@@ -73,6 +74,28 @@ pub(super) enum SharedInput {
     SwitchoverSlot,
 }
 
+/// What the table shows of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RegisteredHost {
+    pub(super) id: ReplicaId,
+    pub(super) stage: HostStage,
+}
+
+impl From<&HostSpec> for RegisteredHost {
+    fn from(spec: &HostSpec) -> RegisteredHost {
+        RegisteredHost { id: spec.id, stage: spec.stage }
+    }
+}
+
+/// The hosts that the table shows for a group.
+#[derive(Debug, Default)]
+pub(super) struct GroupHosts {
+    /// That of this node's name, which need not have a replica.
+    pub(super) own: Option<RegisteredHost>,
+    /// In the order of the group's replicas.
+    pub(super) replicas: Vec<Option<RegisteredHost>>,
+}
+
 /// Context of one poll of the driver.
 pub(super) struct PollContext<'a> {
     pub(super) name: &'a str,
@@ -97,7 +120,10 @@ pub(super) struct PollContext<'a> {
     /// the table revision of that read.
     pub(super) progress: &'a BTreeMap<GroupId, (u64, GroupProgress)>,
     pub(super) wanted_progress: &'a mut BatchQueue<GroupId, ()>,
-    pub(super) writes: &'a dyn WritePath,
+    /// The writers of the current group.
+    pub(super) writes: Box<dyn WritePath + 'a>,
+    /// The hosts of the current group.
+    pub(super) hosts: GroupHosts,
     /// Why the host has reported itself unhealthy.
     pub(super) unhealthy: Option<String>,
     pub(super) imports: &'a BTreeMap<u64, ImportBatch>,
@@ -113,25 +139,40 @@ pub(super) struct PollContext<'a> {
     pub(super) calls: &'a mut CallTable,
     /// Earliest wake-up time that the current state machine has requested.
     pub(super) wake: Option<LocalTime>,
+    /// When the current group needs a look, unless it is stepped by then.
+    pub(super) look: Option<LocalTime>,
     /// What else the current state machine is waiting for, apart from its own rows and calls.
     pub(super) awaited: Vec<SharedInput>,
 }
 
 impl<'a> PollContext<'a> {
-    /// Makes `host` the current host. `row` is the node's row, if it is that of this process, and
-    /// `session` is the session under which the node is registered.
+    /// Makes `host` the current host. `registered` is its entry in the node's row, and `session` is
+    /// the session under which the node is registered.
     pub(super) fn select_host(
         &mut self,
         host: &LocalHost,
-        row: Option<&NodeRow>,
+        registered: Option<RegisteredHost>,
         session: Option<SessionId>,
     ) {
-        let registered = row.and_then(|row| host.registered_in(row));
         self.replica_id = registered.map(|spec| spec.id);
         self.session =
             session.filter(|_| registered.is_some_and(|spec| spec.stage != HostStage::Closed));
         self.unhealthy.clone_from(&host.spec.unhealthy);
         self.closing = host.closing;
+    }
+
+    /// Returns the host of one of the current group's replicas.
+    pub(super) fn host(&self, group: &GroupRow, node: &str) -> Option<RegisteredHost> {
+        let index = group.replicas.iter().position(|replica| replica.node == node)?;
+        let host = *self.hosts.replicas.get(index)?;
+        debug_assert_eq!(host, self.table.host(group, node).map(RegisteredHost::from));
+        host
+    }
+
+    /// Returns [`ReplicationTable::is_available`] for this node and the current group.
+    pub(super) fn is_available(&self) -> bool {
+        self.hosts.own.is_some_and(|host| host.stage == HostStage::Open)
+            && self.table.nodes.get(self.name).is_some_and(|row| row.state == NodeState::Active)
     }
 
     /// Returns the latest promise of a replica's registered host in the group's epoch.
@@ -141,7 +182,7 @@ impl<'a> PollContext<'a> {
         replica: &GroupReplica,
     ) -> Option<&'a ReceivedPromise> {
         let latest = self.exchange.latest(group.id, &replica.node)?;
-        let host = self.table.host(group, &replica.node)?;
+        let host = self.host(group, &replica.node)?;
         let is_registered = latest.promise.replica_id == host.id && host.stage != HostStage::Closed;
         (is_registered && group.is_serving_in(latest.promise.epoch)).then_some(latest)
     }
@@ -167,6 +208,11 @@ impl<'a> PollContext<'a> {
     /// Requests a step no later than `at`.
     pub(super) fn wake_at(&mut self, at: LocalTime) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+    }
+
+    /// Requests a call of `ReplicaMachine::look` at `at`.
+    pub(super) fn look_at(&mut self, at: LocalTime) {
+        self.look = Some(at);
     }
 
     /// Returns whether `at` has been reached. If not, requests a step at that time.

@@ -125,6 +125,14 @@ impl ReceivedPromise {
     }
 }
 
+/// The arrival of a promise.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PromiseReceipt {
+    pub(super) group: GroupId,
+    /// True if it differs from the replica's last one only in its time and position.
+    pub(super) is_renewal: bool,
+}
+
 /// The promises to request from one server.
 #[derive(Debug, Default)]
 pub(super) struct RequestBatch {
@@ -175,7 +183,7 @@ impl PromiseExchange {
     }
 
     /// Completes a request. Returns the groups that have received a promise.
-    pub(super) fn on_result(&mut self, call: CallId, result: CallResult) -> Vec<GroupId> {
+    pub(super) fn on_result(&mut self, call: CallId, result: CallResult) -> Vec<PromiseReceipt> {
         let Some(request) = self.pending.remove(&call) else { return Vec::new() };
         let recorded = match result {
             CallResult::Promises { sent, response } => self.record(&request, sent, &response),
@@ -194,7 +202,7 @@ impl PromiseExchange {
         sent_request: &SentRequest,
         sent: Moment,
         response: &[u8],
-    ) -> Result<Vec<GroupId>> {
+    ) -> Result<Vec<PromiseReceipt>> {
         let SentRequest { node, request, rev } = sent_request;
         let response = PromiseResponse::from_bytes(response)?;
         let is_wanted = |promise: &Promise| {
@@ -205,19 +213,22 @@ impl PromiseExchange {
         if is_replay || !response.promises.iter().all(is_wanted) {
             return Err(Error::invalid("response", "it answers another request"));
         }
+        let mut receipts = Vec::new();
         for &promise in &response.promises {
             let received = ReceivedPromise { promise, sent, rev: *rev };
-            let latest = self
-                .received
-                .entry(promise.group)
-                .or_default()
-                .entry(node.clone())
-                .or_insert(received);
-            if received.sent_at() > latest.sent_at() {
-                *latest = received;
+            let replicas = self.received.entry(promise.group).or_default();
+            let mut is_renewal = false;
+            if let Some(latest) = replicas.get_mut(node) {
+                is_renewal = Promise { position: promise.position, ..latest.promise } == promise;
+                if received.sent_at() > latest.sent_at() {
+                    *latest = received;
+                }
+            } else {
+                replicas.insert(node.clone(), received);
             }
+            receipts.push(PromiseReceipt { group: promise.group, is_renewal });
         }
-        Ok(response.promises.iter().map(|promise| promise.group).collect())
+        Ok(receipts)
     }
 
     pub(super) fn latest(&self, group: GroupId, node: &str) -> Option<&ReceivedPromise> {

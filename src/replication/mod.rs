@@ -40,10 +40,12 @@ pub use context::GroupPrimary;
 #[cfg(test)]
 pub(crate) use driver::audit::WakeupAudit;
 #[doc(hidden)]
-pub use driver::{ImportTicket, ReplicationDriver};
+pub use driver::{ImportTicket, ReplicationDriver, SteppedGroup};
 pub use explain::ExplainSubject;
+#[cfg(test)]
+pub(crate) use group::acks::NoWrites;
 #[doc(hidden)]
-pub use group::acks::{AckRule, AckTracker, WriteActivity, WriteKind, WritePath};
+pub use group::acks::{AckRule, AckTracker, WriteActivity, WriteKind, WritePath, WritePaths};
 pub use options::{ReplicaOptions, ReplicationOptions};
 pub use runtime::*;
 #[doc(hidden)]

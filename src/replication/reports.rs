@@ -37,6 +37,9 @@ pub(super) struct ReportSender {
 impl ReportSender {
     /// Sets the report that a group has to send.
     pub(super) fn set(&mut self, group: &str, report: Option<SentReport>) {
+        if report.is_none() && self.queue.is_empty() {
+            return;
+        }
         let group = group.to_owned();
         if let Some((ticket, previous)) = self.queue.get(&group) {
             self.urgencies.remove(&(previous.urgency, ticket));

@@ -30,11 +30,13 @@
 //! | [`waits`] | a scenario for each wait of an election |
 //! | [`failing`] | scenarios with a primary that runs but cannot serve |
 //! | [`failsafe`] | scenarios with outages of the ledger, and for each rule of failsafe |
+//! | [`costs`] | what a quiet group costs, and what it still notices |
 //! | [`races`] | scenarios in which a migration races with another operation |
 
 mod checks;
 mod cluster;
 mod copies;
+mod costs;
 mod elections;
 mod exits;
 mod failing;

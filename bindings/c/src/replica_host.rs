@@ -105,7 +105,7 @@ pub struct tenure_upstream {
 ///
 /// The position must cover every write that has been acknowledged or confirmed by this replica. In
 /// a group whose `persistence` is `fsync`, the position must cover only what has been persisted.
-/// The callback runs four times a second by default, and much more often during a switchover.
+/// The callback must be cheap. It runs at no fixed rate, and very often during a switchover.
 /// Return an error if the storage cannot serve requests. A primary is replaced once this callback
 /// has kept failing, or has not returned, for the group's `failure_timeout_ms`.
 pub type tenure_position_fn = Option<

@@ -346,7 +346,7 @@ class ReplicaHost(Protocol):
         acknowledged to a client or confirmed to the primary. If the group's ``persistence`` is
         ``fsync``, the position must cover only what has been persisted.
 
-        This method is called several times a second, so it must be cheap. Raise an exception if the
+        This method runs often, at no fixed rate, so it must be cheap. Raise an exception if the
         storage is unusable. A primary is replaced once this method has failed or hung for the
         group's ``failure_timeout``.
 

@@ -170,9 +170,9 @@ impl Gate {
     }
 
     /// See [`super::grace::GracePeriods::second_oldest`].
-    pub(crate) fn second_oldest_permit(&self) -> Duration {
+    pub(crate) fn second_oldest_permit(&self, limit: Duration) -> Duration {
         let now = Duration::from_nanos(self.context.clock.monotonic_ns());
-        self.state.grace.second_oldest(self.state.cell, now)
+        self.state.grace.second_oldest(self.state.cell, limit, now)
     }
 
     /// Runs a callback of the host now or, with `delivery = fd`, in the host's next `dispatch`.

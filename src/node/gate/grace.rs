@@ -39,7 +39,8 @@ struct GraceCounters {
 /// The phase that gets no new permits, as of the last scan.
 ///
 /// Permits are only counted, so their age shows only in the old phase. If a single permit blocks
-/// the next turnover, a *probe* makes the other phase the old one, until that has no permits left.
+/// the next turnover, a *probe* makes the other phase the old one. That hides the end of the first
+/// permit, so the phases take turns until one of them has no permits left.
 #[derive(Clone, Copy)]
 struct OldPhase {
     phase: u32,
@@ -47,11 +48,13 @@ struct OldPhase {
     /// The permits that a scan has found since then.
     permits: u64,
     is_probe: bool,
+    /// The start of the first probe, if no scan has found either phase empty since then.
+    probed_since: Option<Duration>,
 }
 
 impl OldPhase {
     fn new(phase: u32, now: Duration) -> OldPhase {
-        OldPhase { phase, since: now, permits: 0, is_probe: false }
+        OldPhase { phase, since: now, permits: 0, is_probe: false, probed_since: None }
     }
 }
 
@@ -61,9 +64,9 @@ impl GraceCounters {
         // A blocking grace period flips the phase itself, once the old permits have ended.
         if let Some(old) = self.old.as_mut().filter(|old| old.phase == phase && permits > 0) {
             old.permits = permits;
-            if old.is_probe && current == 0 {
-                old.is_probe = false;
-                self.turnovers += 1;
+            if current == 0 {
+                old.probed_since = None;
+                self.turnovers += u64::from(std::mem::take(&mut old.is_probe));
             }
             return;
         }
@@ -105,20 +108,28 @@ impl GracePeriods {
         })
     }
 
-    /// Returns how long the second oldest permit has been in flight, at least. Call it repeatedly,
+    /// Returns how long a permit has been in flight beside the oldest one. Call it repeatedly,
     /// after [`GracePeriods::write_times`], and only while the gate seems stuck: its probes can
-    /// make the oldest write look older.
-    pub(super) fn second_oldest(&self, cell: GateRef, now: Duration) -> Duration {
+    /// make the oldest write look older. The result reaches `limit` only if neither permit has
+    /// ended for most of that time.
+    pub(super) fn second_oldest(&self, cell: GateRef, limit: Duration, now: Duration) -> Duration {
         let mut counters = lock(&self.counters);
         let Some(old) = &mut counters.old else { return Duration::ZERO };
-        if old.permits >= 2 || old.permits == 1 && old.is_probe {
-            return now - old.since;
-        }
-        if old.permits == 1 && cell.in_flight() > 1 {
-            *old = OldPhase { is_probe: true, ..OldPhase::new(old.phase ^ PHASE, now) };
+        let turn = match old.probed_since {
+            None if old.permits >= 2 => return now - old.since,
+            None => Duration::ZERO,
+            Some(_) if old.is_probe => limit * 3 / 4,
+            Some(_) => limit / 4,
+        };
+        if now >= old.since + turn && old.permits > 0 && cell.in_flight() > 1 {
+            *old = OldPhase {
+                is_probe: !old.is_probe,
+                probed_since: old.probed_since.or(Some(now)),
+                ..OldPhase::new(old.phase ^ PHASE, now)
+            };
             cell.set_old_phase(old.phase);
         }
-        Duration::ZERO
+        old.probed_since.map_or(Duration::ZERO, |since| now - since)
     }
 
     /// Waits up to `timeout` for all currently outstanding permits to finish.

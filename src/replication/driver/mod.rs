@@ -10,14 +10,17 @@
 //! positions that its replicas have reported.
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 pub(crate) mod audit;
 mod poll;
+mod slots;
 mod wakeups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::poll::{GroupIndex, NodeCalls};
+use self::slots::{ReplicaSlots, SlotId};
 use self::wakeups::Wakeups;
 use super::batch::BatchQueue;
 use super::calls::{CallCompletion, CallLane, CallTable};
@@ -26,14 +29,14 @@ use super::context::{
     CloseDeadlines, GroupPrimary, ImportBatch, SharedInput, overlap, truncate_note,
 };
 use super::exchange::{
-    PrimaryStanding, Promise, PromiseExchange, PromiseRequest, PromiseResponse, WantedPromise,
+    PrimaryStanding, Promise, PromiseExchange, PromiseReceipt, PromiseRequest, PromiseResponse,
+    WantedPromise,
 };
-use super::group::acks::{AckRule, WritePath};
+use super::group::acks::{AckRule, WritePaths};
 use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
 use super::latency::{LedgerLatency, is_too_slow};
 use super::options::ReplicationOptions;
-use super::shard::cleanup::ShardCleanup;
 use super::shard::migration::MigrationMachine;
 use super::status::ReplicaRole;
 use crate::base::{CollectTree, Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
@@ -54,6 +57,17 @@ pub struct ImportTicket {
     pub group: String,
 }
 
+/// A group that the last poll has stepped.
+pub struct SteppedGroup<'a> {
+    /// The group's name.
+    pub name: &'a str,
+    /// Its row, unless it has been dropped.
+    pub row: Option<&'a GroupRow>,
+    /// What this node's writes to it must wait for.
+    pub ack_rule: Option<&'a AckRule>,
+    pub(super) machine: &'a ReplicaMachine,
+}
+
 /// The replica group and sharding state machine of one node. Call [`ReplicationDriver::poll`] after
 /// every input.
 #[derive(Debug, Default)]
@@ -61,20 +75,20 @@ pub struct ReplicationDriver {
     name: String,
     options: ReplicationOptions,
     table: ReplicationTable,
+    /// Counts the changes of `table`. A read of a scope can add rows at the same revision.
+    table_version: u64,
     /// Both clocks at the last table read; `None` until the first read.
     clock: Option<(LedgerTime, LocalTime)>,
     /// The primaries, by group name.
     primaries: BTreeMap<String, GroupPrimary>,
     registration: NodeRegistration,
-    groups: BTreeMap<String, ReplicaMachine>,
+    slots: ReplicaSlots,
     migrations: BTreeMap<u64, MigrationMachine>,
-    /// One for each group whose primary is this node.
-    cleanups: BTreeMap<String, ShardCleanup>,
     calls: CallTable,
     node_calls: NodeCalls,
     wakeups: Wakeups,
     /// The groups of the last poll.
-    stepped: BTreeSet<String>,
+    stepped: BTreeSet<SlotId>,
     index: GroupIndex,
     exchange: PromiseExchange,
     latency: LedgerLatency,
@@ -139,7 +153,7 @@ impl ReplicationDriver {
 
     /// Adds a host. The methods that take a `host` identify it by [`HostSpec::group`].
     pub fn add_host(&mut self, spec: HostSpec) {
-        self.wakeups.wake_host(spec.group.as_deref());
+        self.wakeups.wake_host(spec.group.as_deref(), &self.slots);
         self.registration.add_host(spec);
     }
 
@@ -199,7 +213,7 @@ impl ReplicationDriver {
         if let Some(local) = self.registration.host_mut(host)
             && replace(&mut local.spec.unhealthy, reason)
         {
-            self.wakeups.wake_host(host);
+            self.wakeups.wake_host(host, &self.slots);
         }
     }
 
@@ -220,10 +234,10 @@ impl ReplicationDriver {
     /// Sets whether the host can reach the primary that it follows. Returns whether that has
     /// changed.
     pub fn set_link(&mut self, group: &str, is_up: bool, now: LocalTime) -> bool {
-        let machine = self.groups.get_mut(group);
-        let has_changed = machine.is_some_and(|machine| machine.set_link(is_up, now));
+        let Some((id, slot)) = self.slots.find_mut(group) else { return false };
+        let has_changed = slot.machine.set_link(is_up, now);
         if has_changed {
-            self.wakeups.wake_group(group);
+            self.wakeups.wake(id);
         }
         has_changed
     }
@@ -245,19 +259,26 @@ impl ReplicationDriver {
 
     /// Makes the next poll step a group, whose writers are waiting for its primary to act.
     pub fn wake_group(&mut self, group: &str) {
-        self.wakeups.wake_group(group);
+        self.wakeups.wake_group(group, &self.slots);
     }
 
-    /// Returns the groups that a poll at `now` would step. Before that poll, the caller must report
-    /// the leases that they have lost.
-    pub fn due_groups(&mut self, now: LocalTime) -> &BTreeSet<String> {
-        self.wakeups.due_groups(now, self.groups.keys())
+    /// Returns the groups that a poll at `now` would step or look at, and in which this node has
+    /// won a lease. Before that poll, the caller must report the leases that they have lost.
+    pub fn due_leases(&mut self, now: LocalTime) -> impl Iterator<Item = &str> {
+        let slots = &self.slots;
+        let due = self.wakeups.due_groups(now, slots).filter_map(|id| slots.get(id));
+        due.filter(|slot| slot.machine.lease_epoch().is_some()).map(|slot| slot.machine.name())
     }
 
-    /// Returns the groups that were due in the last poll. The role, the health and the
-    /// [`ReplicationDriver::ack_rule`] of any other group are as before.
-    pub fn stepped(&self) -> &BTreeSet<String> {
-        &self.stepped
+    /// Returns the groups that the last poll has stepped. The role, the health and the
+    /// [`AckRule`] of any other group are as before.
+    pub fn stepped(&self) -> impl Iterator<Item = SteppedGroup<'_>> {
+        self.stepped.iter().filter_map(|id| self.slots.get(*id)).map(|slot| SteppedGroup {
+            name: slot.machine.name(),
+            row: slot.row(&self.table),
+            ack_rule: slot.ack_rule.as_ref(),
+            machine: &slot.machine,
+        })
     }
 
     /// Returns whether this process is registered under its current session.
@@ -285,7 +306,7 @@ impl ReplicationDriver {
             .filter(|group| host.is_none_or(|name| name == group.name));
         let limit = groups.map(|group| patience(&group.settings)).max();
         let at = |percent: u32| now + timeout.min(limit.unwrap_or_default()) / 100 * percent;
-        self.wakeups.wake_host(host);
+        self.wakeups.wake_host(host, &self.slots);
         let Some(host) = self.registration.host_mut(host) else { return };
         host.closing.get_or_insert(CloseDeadlines {
             drain: at(75),
@@ -295,11 +316,13 @@ impl ReplicationDriver {
     }
 
     /// Returns the groups in which an election could lose writes that this node has acknowledged.
-    pub fn unsecured_groups(&self, writes: &dyn WritePath) -> Vec<String> {
-        let is_unsecured = |(name, machine): &(&String, &ReplicaMachine)| {
-            machine.secured_writes.is_some_and(|count| count < writes.activity(name).finished)
+    pub fn unsecured_groups(&self, writes: &dyn WritePaths) -> Vec<String> {
+        let is_unsecured = |machine: &&ReplicaMachine| {
+            let finished = || writes.of(machine.name()).activity().finished;
+            machine.secured_writes.is_some_and(|count| count < finished())
         };
-        self.groups.iter().filter(is_unsecured).map(|(name, _)| name.clone()).collect()
+        let unsecured = self.slots.machines().filter(is_unsecured);
+        unsecured.map(|machine| machine.name().to_owned()).collect()
     }
 
     /// Returns whether the shutdown that [`ReplicationDriver::close`] started is complete.
@@ -330,8 +353,7 @@ impl ReplicationDriver {
     pub fn replace(&mut self, table: ReplicationTable, clock: LedgerTime, now: LocalTime) {
         if table.rev >= self.table.rev {
             self.wakeups.wake_all();
-            let hosted = self.registration.hosts.iter().filter_map(|host| host.spec.group.as_ref());
-            hosted.for_each(|group| self.wakeups.wake_group(group));
+            self.table_version += 1;
             self.table = table;
             self.clock = Some((clock, now));
             self.update_primaries();
@@ -344,7 +366,7 @@ impl ReplicationDriver {
         if page.rev < self.table.rev {
             return;
         }
-        self.wakeups.wake_readers(&page.rows, &self.table, &self.name);
+        self.wakeups.wake_readers(&page.rows, &self.table, &self.name, &self.slots);
         for row in page.rows {
             let group = match &row {
                 TableRow::Group(group) => Some(group.name.clone()),
@@ -355,15 +377,17 @@ impl ReplicationDriver {
             group.into_iter().for_each(|group| self.update_primary(group));
         }
         self.table.rev = page.rev;
+        self.table_version += 1;
         self.clock = Some((page.clock, now));
     }
 
     /// Applies the answer to `scope`. Ignores a page that is older than the local table.
     pub fn update_scope(&mut self, scope: &TableScope, page: TablePage, now: LocalTime) {
         if page.rev >= self.table.rev {
-            self.wakeups.wake_readers(&page.rows, &self.table, &self.name);
+            self.wakeups.wake_readers(&page.rows, &self.table, &self.name, &self.slots);
             self.table.put_scope(scope, page.rows);
             self.table.rev = page.rev;
+            self.table_version += 1;
             self.clock = Some((page.clock, now));
             self.update_primaries();
         }
@@ -410,10 +434,11 @@ impl ReplicationDriver {
         if !is_primary || promotion.epoch != wanted.epoch || group.replica(&self.name).is_none() {
             return None;
         }
-        let machine = self.groups.get_mut(&group.name)?;
+        let (id, slot) = self.slots.find_mut(&group.name)?;
+        let machine = &mut slot.machine;
         // The replica passes the primary's standing on to the ledger.
         if machine.promiser.standing(group, now) != Some(wanted.standing) {
-            self.wakeups.wake_group(&group.name);
+            self.wakeups.wake(id);
         }
         machine.promiser.record(wanted, promotion.lease_ttl, now);
         Some(Promise {
@@ -427,17 +452,17 @@ impl ReplicationDriver {
 
     /// Returns the standing of a group's primary, as far as this node knows it without the ledger.
     pub(crate) fn standing(&self, group: &GroupRow, now: LocalTime) -> Option<PrimaryStanding> {
-        self.groups.get(&group.name)?.standing(group, now)
+        self.slots.machine(&group.name)?.standing(group, now)
     }
 
     /// Returns whether this node is a group's primary, but has neither a lease nor enough promises.
     pub(crate) fn is_suspended(&self, group: &str) -> bool {
-        self.groups.get(group).is_some_and(ReplicaMachine::is_suspended)
+        self.slots.machine(group).is_some_and(ReplicaMachine::is_suspended)
     }
 
     /// Returns the state machine of this node's replica of a group.
     pub(super) fn machine(&self, group: &str) -> Option<&ReplicaMachine> {
-        self.groups.get(group)
+        self.slots.machine(group)
     }
 
     /// Returns whether a group's host reports itself unhealthy, which the ledger may not know.
@@ -452,23 +477,23 @@ impl ReplicationDriver {
 
     /// Records that this node has acquired a group's lease. The gate is still closed.
     pub fn on_elected(&mut self, group: &str, token: Token, now: LocalTime) {
-        if let Some(machine) = self.groups.get_mut(group) {
-            machine.on_elected(token, now);
-            self.wakeups.wake_group(group);
+        if let Some((id, slot)) = self.slots.find_mut(group) {
+            slot.machine.on_elected(token, now);
+            self.wakeups.wake(id);
         }
     }
 
     /// Records that this node has lost a group's lease.
     pub fn on_lease_lost(&mut self, group: &str, token: Token) {
-        if let Some(machine) = self.groups.get_mut(group) {
-            machine.on_lease_lost(token);
-            self.wakeups.wake_group(group);
+        if let Some((id, slot)) = self.slots.find_mut(group) {
+            slot.machine.on_lease_lost(token);
+            self.wakeups.wake(id);
         }
     }
 
     /// Returns this node's epoch if the node is the group's primary and has opened the gate.
     pub fn primary_epoch(&self, group: &str) -> Option<Token> {
-        self.groups.get(group).and_then(ReplicaMachine::primary_epoch)
+        self.slots.machine(group).and_then(ReplicaMachine::primary_epoch)
     }
 
     /// Returns the role that the host currently has in a group.
@@ -476,7 +501,7 @@ impl ReplicationDriver {
         if self.table.group(group).is_none_or(|row| row.replica(&self.name).is_none()) {
             return ReplicaRole::Unassigned;
         }
-        self.groups.get(group).map_or(ReplicaRole::Detached, ReplicaMachine::role)
+        self.slots.machine(group).map_or(ReplicaRole::Detached, ReplicaMachine::role)
     }
 
     /// Returns the groups whose primary is this node, and cannot store writes.
@@ -486,27 +511,21 @@ impl ReplicationDriver {
 
     /// Returns the groups whose lease this node holds.
     pub fn leases(&self) -> impl Iterator<Item = &str> {
-        let held = self.groups.iter().filter(|(_, machine)| machine.lease_epoch().is_some());
-        held.map(|(name, _)| name.as_str())
+        let held = self.slots.machines().filter(|machine| machine.lease_epoch().is_some());
+        held.map(ReplicaMachine::name)
     }
 
     /// Returns whether this node's switchover of a group is waiting for a long write.
     pub fn is_awaiting_writes(&self, group: &str) -> bool {
-        self.groups.get(group).is_some_and(ReplicaMachine::is_awaiting_writes)
+        self.slots.machine(group).is_some_and(ReplicaMachine::is_awaiting_writes)
     }
 
     /// Returns whether a role change or a switchover awaits the group's next `position` call.
     pub fn is_position_awaited(&self, group: &str) -> bool {
-        self.groups.get(group).is_some_and(|machine| machine.sampler.position().is_none())
-            || self.table.group(group).is_some_and(|row| row.successor.is_some())
-    }
-
-    /// Returns what this node's writes to a group must wait for.
-    pub fn ack_rule(&self, group: &str) -> Option<AckRule> {
-        let row = self.table.group(group)?;
-        let primary = self.groups.get(group)?.primary()?;
-        let floor = self.progress.get(&row.id).and_then(|(_, progress)| progress.floor);
-        Some(primary.ack_rule(row, &self.table, floor))
+        self.slots.find(group).is_some_and(|slot| {
+            slot.machine.sampler.position().is_none()
+                || slot.row(&self.table).is_some_and(|row| row.successor.is_some())
+        })
     }
 
     /// Admits a batch of copied data for migration `id`. This node must be the target group's
@@ -536,11 +555,12 @@ impl ReplicationDriver {
             return error(Status::Fenced, "the source group has a newer primary");
         }
         let group = table.group_name(row.target());
-        let machine = self.groups.get(group).filter(|machine| machine.lease_epoch().is_some());
-        let Some(machine) = machine else {
+        let slot = self.slots.find(group).filter(|slot| slot.machine.lease_epoch().is_some());
+        let Some(slot) = slot else {
             return error(Status::Fenced, "this node is not the target's primary");
         };
-        let cleanup = self.cleanups.get(group).filter(|c| Some(c.epoch) == machine.primary_epoch());
+        let cleanup =
+            slot.cleanup.as_ref().filter(|c| Some(c.epoch) == slot.machine.primary_epoch());
         if !cleanup.is_some_and(|cleanup| cleanup.is_ready(id)) {
             return error(Status::Again, "earlier writes are still in flight");
         }
@@ -564,23 +584,26 @@ impl ReplicationDriver {
     /// Records that a batch has been written or abandoned.
     pub fn end_import(&mut self, ticket: ImportTicket) {
         self.imports.remove(&ticket.id);
-        self.wakeups.wake_group(&ticket.group);
+        self.wake_group(&ticket.group);
     }
 
     /// Delivers the result of a call.
     pub fn on_result(&mut self, call: CallId, result: CallResult, now: LocalTime) {
         if self.exchange.awaits(call) {
-            for group in self.exchange.on_result(call, result) {
-                self.wakeups.wake_group(self.table.group_name(group));
+            for receipt in self.exchange.on_result(call, result) {
+                self.on_promise(receipt);
             }
             return;
         }
-        // A callback that has missed its deadline delivers nothing, but it frees its lane.
-        if let Some((lane, callback)) = self.calls.callback(call) {
-            if let Some(group) = callback.name_and_group().1 {
-                self.wakeups.wake_group(group);
+        // Other lanes of the group may wait for a callback. One that has missed its deadline
+        // delivers nothing, but it frees its lane.
+        if let Some(running) = self.calls.callback(call) {
+            if let Some(group) = running.call.name_and_group().1
+                && (running.is_overdue || !matches!(running.lane, CallLane::Group(_)))
+            {
+                self.wakeups.wake_group(group, &self.slots);
             }
-            if let CallLane::Probe(_) = lane {
+            if let CallLane::Probe(_) = running.lane {
                 self.wakeups.wake_node();
             }
         }
@@ -596,6 +619,15 @@ impl ReplicationDriver {
         }
     }
 
+    fn on_promise(&mut self, receipt: PromiseReceipt) {
+        let Some(group) = self.table.groups.get(&receipt.group) else { return };
+        let Some((id, slot)) = self.slots.find_mut(&group.name) else { return };
+        let primary = slot.machine.primary().filter(|_| receipt.is_renewal);
+        if !primary.is_some_and(|primary| primary.awaits_promise(group, &self.exchange)) {
+            self.wakeups.wake(id);
+        }
+    }
+
     fn deliver(
         &mut self,
         call: CallId,
@@ -605,15 +637,18 @@ impl ReplicationDriver {
     ) {
         match lane {
             CallLane::Cleanup(name) => {
-                if let Some(cleanup) = self.cleanups.get_mut(name) {
+                if let Some((id, slot)) = self.slots.find_mut(name)
+                    && let Some(cleanup) = &mut slot.cleanup
+                {
                     cleanup.on_result(call, completion, now);
-                    self.wakeups.wake_group(name);
+                    self.wakeups.wake(id);
                 }
             }
             CallLane::Group(name) => {
-                if let Some(machine) = self.groups.get_mut(name) {
-                    machine.on_result(call, completion, now);
-                    self.wakeups.wake_group(name);
+                if let Some((id, slot)) = self.slots.find_mut(name)
+                    && slot.machine.on_result(call, completion, now)
+                {
+                    self.wakeups.wake(id);
                 }
             }
             CallLane::Migration(id) => {
@@ -646,11 +681,10 @@ impl ReplicationDriver {
                 self.node_calls.reports.pacer.rev = None;
                 let Some((batch, result)) = completed else { return };
                 for (name, sent) in batch {
-                    self.wakeups.wake_group(&name);
-                    if let Some(machine) = self.groups.get_mut(&name)
-                        && result.is_success()
-                    {
-                        machine.sampler.on_recorded(sent);
+                    let Some((id, slot)) = self.slots.find_mut(&name) else { continue };
+                    self.wakeups.wake(id);
+                    if result.is_success() {
+                        slot.machine.sampler.on_recorded(sent);
                     }
                 }
             }
@@ -658,7 +692,7 @@ impl ReplicationDriver {
                 let completed = self.node_calls.progress.complete(call, completion, now);
                 if let Some((_, CallResult::Progress(page))) = completed {
                     for progress in page.groups {
-                        self.wakeups.wake_group(self.table.group_name(progress.group));
+                        self.wakeups.wake_group(self.table.group_name(progress.group), &self.slots);
                         self.progress.insert(progress.group, (page.rev, progress));
                     }
                 }

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ReplicationDriver;
+use super::slots::{ReplicaSlot, ReplicaSlots, SlotId};
 use super::wakeups::Wakeups;
-use crate::base::{LocalTime, SessionId, Token};
-use crate::ledger::replication::{GroupId, Migration, MigrationKind, NodeRow};
+use crate::base::{LocalTime, SessionId};
+use crate::ledger::replication::{GroupId, GroupRow, Migration, MigrationKind, NodeRow};
 use crate::replication::calls::{CallLane, CallPacer};
 use crate::replication::command::{DriverCommand, HostCall};
-use crate::replication::context::{PollContext, SharedInput};
+use crate::replication::context::{GroupHosts, PollContext, RegisteredHost, SharedInput};
 use crate::replication::exchange::{
     MESSAGE_GROUPS_MAX, PromiseRequest, RequestBatch, RequestNonce,
 };
-use crate::replication::group::acks::WritePath;
+use crate::replication::group::acks::{NoWrites, WritePaths};
 use crate::replication::group::failover::ReplicaMachine;
 use crate::replication::group::registration::NodeRegistration;
 use crate::replication::group::switchover::MAX_SWITCHOVERS;
@@ -27,29 +28,29 @@ pub(super) struct GroupIndex {
     /// The groups whose primary is this node, and cannot store writes.
     pub(super) unwritable: BTreeSet<String>,
     /// The groups with a switchover in progress.
-    switching: BTreeSet<String>,
+    switching: BTreeSet<SlotId>,
     /// See [`PollContext::ping_interval`].
-    ping_intervals: BTreeMap<String, Duration>,
+    ping_intervals: BTreeMap<SlotId, Duration>,
 }
 
 impl GroupIndex {
-    fn update(&mut self, name: &str, machine: &ReplicaMachine, ping_interval: Option<Duration>) {
-        self.remove(name);
+    fn update(&mut self, id: SlotId, machine: &ReplicaMachine, ping_interval: Option<Duration>) {
+        self.remove(id, machine.name());
         if let Some(primary) = machine.primary() {
             if primary.fault().is_some_and(|fault| fault.prevents_writes()) {
-                self.unwritable.insert(name.to_owned());
+                self.unwritable.insert(machine.name().to_owned());
             }
             if primary.switchover.is_active() {
-                self.switching.insert(name.to_owned());
+                self.switching.insert(id);
             }
         }
-        self.ping_intervals.extend(ping_interval.map(|interval| (name.to_owned(), interval)));
+        self.ping_intervals.extend(ping_interval.map(|interval| (id, interval)));
     }
 
-    fn remove(&mut self, name: &str) {
+    fn remove(&mut self, id: SlotId, name: &str) {
         self.unwritable.remove(name);
-        self.switching.remove(name);
-        self.ping_intervals.remove(name);
+        self.switching.remove(&id);
+        self.ping_intervals.remove(&id);
     }
 }
 
@@ -70,25 +71,33 @@ pub(super) struct Poll<'a> {
     /// The session under which the node is registered.
     session: Option<SessionId>,
     registration: &'a mut NodeRegistration,
-    groups: &'a mut BTreeMap<String, ReplicaMachine>,
+    table_version: u64,
+    writes: &'a dyn WritePaths,
+    slots: &'a mut ReplicaSlots,
     migrations: &'a mut BTreeMap<u64, MigrationMachine>,
-    cleanups: &'a mut BTreeMap<String, ShardCleanup>,
     node_calls: &'a mut NodeCalls,
     index: &'a mut GroupIndex,
     wakeups: &'a mut Wakeups,
+}
+
+/// What a poll has asked for.
+pub(super) struct PollOutput {
+    pub(super) commands: Vec<DriverCommand>,
+    pub(super) promise_requests: BTreeMap<String, RequestBatch>,
+    wake: Option<LocalTime>,
 }
 
 impl ReplicationDriver {
     /// Returns the commands due at `now`, and the latest time at which to poll again.
     ///
     /// Before it executes the commands, the caller must make the current routing entries visible to
-    /// the host's writers, and also the [`ReplicationDriver::ack_rule`] of each group that has been
+    /// the host's writers, and also the acknowledgement rule of each group that has been
     /// [`stepped`](ReplicationDriver::stepped). A command may read the position or wait for the
     /// writes in flight, and relies on all later writes using the new values.
     pub fn poll(
         &mut self,
         now: LocalTime,
-        writes: &dyn WritePath,
+        writes: &dyn WritePaths,
     ) -> (Vec<DriverCommand>, Option<LocalTime>) {
         for (call, lane, completion) in self.calls.expire(now) {
             self.deliver(call, &lane, completion, now);
@@ -101,23 +110,26 @@ impl ReplicationDriver {
         if is_node_due {
             self.update_groups();
         }
-        let due = self.wakeups.take_due_groups(now, self.groups.keys());
-        due.iter().for_each(|name| self.forget_ended_term(name));
+        let (mut due, expired) = self.wakeups.take_due_groups(now, &self.slots);
+        for id in expired {
+            if !due.contains(&id) && !self.look(id, writes, now) {
+                due.insert(id);
+            }
+        }
+        due.iter().for_each(|id| self.forget_ended_term(*id));
 
         let mut poll = self.start_poll(now, writes);
-        due.iter().for_each(|name| poll.step_group(name));
+        let mut has_closing_host = false;
+        for id in &due {
+            poll.step_group(*id);
+            has_closing_host |= poll.context.closing.is_some();
+        }
         poll.step_migrations();
-        let is_closing = |name: &String| {
-            poll.registration.host(Some(name)).is_some_and(|host| host.closing.is_some())
-        };
-        if is_node_due
-            || due.iter().any(is_closing)
-            || poll.registration.has_new_errors(&poll.context)
-        {
+        if is_node_due || has_closing_host || poll.registration.has_new_errors(&poll.context) {
             poll.step_registration();
         }
         poll.make_node_calls();
-        let PollContext { mut commands, promise_requests, wake, .. } = poll.context;
+        let PollOutput { mut commands, promise_requests, wake } = poll.finish();
 
         for command in &commands {
             if let DriverCommand::Submit(call, _)
@@ -140,7 +152,7 @@ impl ReplicationDriver {
     pub(super) fn start_poll<'a>(
         &'a mut self,
         now: LocalTime,
-        writes: &'a dyn WritePath,
+        writes: &'a dyn WritePaths,
     ) -> Poll<'a> {
         let clock = self.clock(now);
         let table = &self.table;
@@ -159,7 +171,8 @@ impl ReplicationDriver {
             promise_requests: BTreeMap::new(),
             primaries: &self.primaries,
             progress: &self.progress,
-            writes,
+            writes: Box::new(NoWrites),
+            hosts: GroupHosts::default(),
             unhealthy: None,
             imports: &self.imports,
             closing: None,
@@ -171,6 +184,7 @@ impl ReplicationDriver {
             wanted_progress: &mut self.wanted_progress,
             calls: &mut self.calls,
             wake: None,
+            look: None,
             awaited: Vec::new(),
         };
         Poll {
@@ -178,9 +192,10 @@ impl ReplicationDriver {
             row: self.registration.own_row(&self.name, table),
             session,
             registration: &mut self.registration,
-            groups: &mut self.groups,
+            table_version: self.table_version,
+            writes,
+            slots: &mut self.slots,
             migrations: &mut self.migrations,
-            cleanups: &mut self.cleanups,
             node_calls: &mut self.node_calls,
             index: &mut self.index,
             wakeups: &mut self.wakeups,
@@ -190,14 +205,14 @@ impl ReplicationDriver {
     /// Creates the replicas' state machines that the table requires, and discards those that are
     /// done.
     fn update_groups(&mut self) {
-        let done = self.groups.iter().filter(|(_, machine)| machine.is_done);
-        for name in Vec::from_iter(done.map(|(name, _)| name.clone())) {
+        let done = self.slots.machines().filter(|machine| machine.is_done);
+        for name in Vec::from_iter(done.map(|machine| machine.name().to_owned())) {
             self.remove_group(&name);
         }
         let table = &self.table;
         self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
         let is_primary = |group: GroupId| {
-            let machine = self.groups.get(table.group_name(group));
+            let machine = self.slots.machine(table.group_name(group));
             machine.and_then(ReplicaMachine::primary_epoch).is_some()
         };
         self.progress.retain(|group, _| is_primary(*group));
@@ -208,26 +223,41 @@ impl ReplicationDriver {
             let names =
                 table.groups_of(&self.name).map(|group| &group.name).chain(node.drops.keys());
             for name in names {
-                if !self.groups.contains_key(name) && self.registration.host(Some(name)).is_some() {
-                    self.groups.insert(name.clone(), ReplicaMachine::new(name));
-                    self.wakeups.wake_group(name);
+                if self.slots.id(name).is_none() && self.registration.host(Some(name)).is_some() {
+                    self.wakeups.wake(self.slots.add(name));
                 }
             }
         }
     }
 
     pub(super) fn remove_group(&mut self, name: &str) {
-        self.groups.remove(name);
         self.calls.forget_group(name);
         self.node_calls.reports.set(name, None);
-        self.index.remove(name);
-        self.wakeups.sleep(name, None, &[]);
+        if let Some(id) = self.slots.remove(name) {
+            self.index.remove(id, name);
+            self.wakeups.sleep(id, None, &[]);
+        }
+    }
+
+    /// Takes a look for a group whose timer has expired. Returns whether it can sleep on.
+    fn look(&mut self, id: SlotId, writes: &dyn WritePaths, now: LocalTime) -> bool {
+        if let Some(slot) = self.slots.get_mut(id)
+            && slot.step_at.is_none_or(|at| now < at)
+            && let Some(group) = slot.row(&self.table)
+            && let Some(next) = slot.machine.look(group, writes, now)
+        {
+            self.wakeups.set_timer(id, Some(slot.step_at.map_or(next, |at| at.min(next))));
+            return true;
+        }
+        false
     }
 
     /// Discards what only a primary needs, so that the next term does not start with it.
-    fn forget_ended_term(&mut self, name: &str) {
-        if self.primary_epoch(name).is_none()
-            && let Some(group) = self.table.group(name)
+    fn forget_ended_term(&mut self, id: SlotId) {
+        let Some(slot) = self.slots.get_mut(id) else { return };
+        slot.resolve(&self.name, &self.table, self.table_version);
+        if slot.machine.primary_epoch().is_none()
+            && let Some(group) = slot.row(&self.table)
         {
             self.progress.remove(&group.id);
             self.exchange.forget(group.id);
@@ -251,7 +281,7 @@ impl ReplicationDriver {
         });
         let is_shards = |row: &&Migration| matches!(row.kind, MigrationKind::Shards { .. });
         for row in table.migrations.values().filter(is_shards) {
-            let source = self.groups.get(table.group_name(row.group()));
+            let source = self.slots.machine(table.group_name(row.group()));
             if let Some(epoch) = source.and_then(ReplicaMachine::primary_epoch) {
                 self.migrations.entry(row.id).or_insert_with(|| MigrationMachine::new(row, epoch));
             }
@@ -281,24 +311,39 @@ impl ReplicationDriver {
 }
 
 impl Poll<'_> {
-    pub(super) fn step_group(&mut self, name: &str) {
-        let (Some(machine), Some(host)) =
-            (self.groups.get_mut(name), self.registration.host(Some(name)))
-        else {
-            return;
-        };
+    pub(super) fn finish(self) -> PollOutput {
+        let PollContext { commands, promise_requests, wake, .. } = self.context;
+        PollOutput { commands, promise_requests, wake }
+    }
+
+    pub(super) fn step_group(&mut self, id: SlotId) {
         let context = &mut self.context;
-        context.select_host(host, self.row, self.session);
-        context.lane = CallLane::Group(name.to_owned());
+        let Some(slot) = self.slots.get_mut(id) else { return };
+        let Some(host) = self.registration.host(Some(slot.machine.name())) else { return };
+        slot.resolve(context.name, context.table, self.table_version);
+        let row = slot.row(context.table);
+        let registered = slot.hosts.own.filter(|own| self.row.is_some() && own.id == host.spec.id);
+        context.select_host(host, registered, self.session);
+        context.lane = CallLane::Group(slot.machine.name().to_owned());
         context.switchovers = self.index.switching.len();
         context.awaited.clear();
-        machine.step(context);
-        self.node_calls.reports.set(name, machine.next_report(context));
-        step_cleanup(self.cleanups, name, machine.primary_epoch(), context);
-        self.index.update(name, machine, context.ping_interval.take());
-        self.wakeups.sleep(name, context.wake.take(), &context.awaited);
+        context.writes = self.writes.of(slot.machine.name());
+        context.hosts = std::mem::take(&mut slot.hosts);
+
+        slot.machine.step(row, context);
+        let report = row.and_then(|row| slot.machine.next_report(row, context));
+        self.node_calls.reports.set(slot.machine.name(), report);
+        step_cleanup(slot, row, context);
+        let primary = slot.machine.primary().zip(row);
+        slot.ack_rule = primary.map(|(primary, row)| primary.ack_rule(row, context));
+
+        slot.hosts = std::mem::take(&mut context.hosts);
+        slot.step_at = context.wake.take();
+        let timer = slot.step_at.into_iter().chain(context.look.take()).min();
+        self.wakeups.sleep(id, timer, &context.awaited);
+        self.index.update(id, &slot.machine, context.ping_interval.take());
         // Other work, such as unregistering the node, may be waiting until the machine is gone.
-        if machine.is_done {
+        if slot.machine.is_done {
             self.wakeups.wake_node();
         }
     }
@@ -306,11 +351,12 @@ impl Poll<'_> {
     fn step_migrations(&mut self) {
         let context = &mut self.context;
         let Some(host) = self.registration.host(None) else { return };
-        context.select_host(host, self.row, self.session);
+        let registered = self.row.and_then(|row| host.registered_in(row));
+        context.select_host(host, registered.map(RegisteredHost::from), self.session);
         for (id, machine) in &mut *self.migrations {
             context.lane = CallLane::Migration(*id);
             if context.can_call(&machine.pacer) {
-                let source = self.groups.get(context.table.group_name(machine.group));
+                let source = self.slots.machine(context.table.group_name(machine.group));
                 machine.step(source.and_then(ReplicaMachine::primary_epoch), context);
             }
             if machine.is_done() {
@@ -322,9 +368,9 @@ impl Poll<'_> {
     pub(super) fn step_registration(&mut self) {
         for host in self.registration.hosts.iter_mut().filter(|host| host.closing.is_some()) {
             host.has_stopped |= match &host.spec.group {
-                Some(group) => self.groups.get(group).is_none_or(|machine| machine.has_stopped),
+                Some(group) => self.slots.machine(group).is_none_or(|machine| machine.has_stopped),
                 None => {
-                    self.groups.values().all(|machine| machine.has_stopped)
+                    self.slots.machines().all(|machine| machine.has_stopped)
                         && self.migrations.is_empty()
                 }
             };
@@ -338,8 +384,8 @@ impl Poll<'_> {
         let (context, calls) = (&mut self.context, &mut *self.node_calls);
         context.lane = CallLane::Node;
         for group in calls.reports.send(self.registration.spec.process.id, context) {
-            if let Some(machine) = self.groups.get_mut(&group) {
-                machine.sampler.on_sent();
+            if let Some((_, slot)) = self.slots.find_mut(&group) {
+                slot.machine.sampler.on_sent();
             }
         }
         if !self.index.ping_intervals.is_empty()
@@ -363,21 +409,13 @@ impl Poll<'_> {
     }
 }
 
-/// Runs a group's [`ShardCleanup`], which lasts for one epoch of this node as the group's primary.
-fn step_cleanup(
-    cleanups: &mut BTreeMap<String, ShardCleanup>,
-    name: &str,
-    epoch: Option<Token>,
-    context: &mut PollContext<'_>,
-) {
-    if cleanups.get(name).is_some_and(|cleanup| Some(cleanup.epoch) != epoch) {
-        cleanups.remove(name);
-    }
+fn step_cleanup(slot: &mut ReplicaSlot, row: Option<&GroupRow>, context: &mut PollContext<'_>) {
+    let epoch = slot.machine.primary_epoch();
+    slot.cleanup.take_if(|cleanup| Some(cleanup.epoch) != epoch);
     if let Some(epoch) = epoch
-        && let Some(group) = context.table.group(name)
+        && let Some(group) = row
         && context.table.can_own_shards(group)
     {
-        let new = || ShardCleanup::new(group, epoch);
-        cleanups.entry(name.to_owned()).or_insert_with(new).step(group, context);
+        slot.cleanup.get_or_insert_with(|| ShardCleanup::new(group, epoch)).step(group, context);
     }
 }

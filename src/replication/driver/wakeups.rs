@@ -2,33 +2,39 @@
 //!
 //! A server may have thousands of groups, and most events concern one of them. A group is *woken*
 //! by a result of its own calls, a change to a row that it reads, or the timer that its last step
-//! has asked for. Writers wake nobody: a primary looks at them at intervals.
+//! has asked for. Writers and the requests for promises wake nobody. A group takes a *look* at them
+//! at intervals, which is far cheaper than a step, and is woken only if that finds something.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::slots::{ReplicaSlots, SlotId};
 use crate::base::LocalTime;
 use crate::ledger::replication::{ReplicationTable, TableRow};
 use crate::replication::context::SharedInput;
 
 #[derive(Debug, Default)]
 pub(super) struct Wakeups {
-    /// The woken groups. A name may have no state machine.
-    groups: BTreeSet<String>,
+    groups: BTreeSet<SlotId>,
+    /// The groups whose timer has expired, for a step or for a look.
+    expired: BTreeSet<SlotId>,
     wakes_all_groups: bool,
     /// True if the registration may be out of date, or a state machine may be missing or done.
     is_node_woken: bool,
     node_timer: Option<LocalTime>,
-    timers: BTreeMap<String, LocalTime>,
+    timers: BTreeMap<SlotId, LocalTime>,
     /// The same timers, earliest first.
-    queue: BTreeSet<(LocalTime, String)>,
-    waiters: BTreeMap<SharedInput, BTreeSet<String>>,
+    queue: BTreeSet<(LocalTime, SlotId)>,
+    waiters: BTreeMap<SharedInput, BTreeSet<SlotId>>,
 }
 
 impl Wakeups {
-    pub(super) fn wake_group(&mut self, group: &str) {
-        if !self.groups.contains(group) {
-            self.groups.insert(group.to_owned());
-        }
+    pub(super) fn wake(&mut self, id: SlotId) {
+        self.groups.insert(id);
+    }
+
+    /// Wakes a group, if it has a slot.
+    pub(super) fn wake_group(&mut self, group: &str, slots: &ReplicaSlots) {
+        self.groups.extend(slots.id(group));
     }
 
     pub(super) fn wake_node(&mut self) {
@@ -36,16 +42,17 @@ impl Wakeups {
     }
 
     /// Wakes the node, and the groups of one of its hosts.
-    pub(super) fn wake_host(&mut self, host: Option<&str>) {
+    pub(super) fn wake_host(&mut self, host: Option<&str>, slots: &ReplicaSlots) {
         self.wake_node();
         match host {
-            Some(group) => self.wake_group(group),
+            Some(group) => self.wake_group(group, slots),
             None => self.wakes_all_groups = true,
         }
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.wake_host(None);
+        self.wake_node();
+        self.wakes_all_groups = true;
     }
 
     /// Wakes up to `limit` of the groups that are waiting for `input`.
@@ -57,7 +64,13 @@ impl Wakeups {
 
     /// Wakes the groups of the node `name` that read any of `rows`, which are about to be applied
     /// to `table`. A read of a scope repeats rows that have not changed.
-    pub(super) fn wake_readers(&mut self, rows: &[TableRow], table: &ReplicationTable, name: &str) {
+    pub(super) fn wake_readers(
+        &mut self,
+        rows: &[TableRow],
+        table: &ReplicationTable,
+        name: &str,
+        slots: &ReplicaSlots,
+    ) {
         self.wake_node();
         self.wake_waiters(SharedInput::TableRevision, usize::MAX);
         // A scope shows the end of a migration only by omitting it.
@@ -67,51 +80,61 @@ impl Wakeups {
                 TableRow::Settings(settings) if *settings == table.settings => {}
                 TableRow::Settings(_) | TableRow::Shards(..) => self.wake_all(),
                 TableRow::Node(node) if table.nodes.get(&node.name) == Some(node) => {}
-                TableRow::Node(node) => self.wake_groups_of(&node.name, table, name),
-                TableRow::NodeDeleted(node) => self.wake_groups_of(node, table, name),
-                TableRow::Group(group) => self.wake_group(&group.name),
+                TableRow::Node(node) => self.wake_groups_of(&node.name, table, name, slots),
+                TableRow::NodeDeleted(node) => self.wake_groups_of(node, table, name, slots),
+                TableRow::Group(group) => self.wake_group(&group.name, slots),
                 TableRow::GroupDeleted(id) => ids.push(*id),
                 TableRow::Migration(row) => ids.extend(row.groups()),
                 TableRow::MigrationDeleted(_) | TableRow::Finished(_) | TableRow::Revision(_) => {}
             }
         }
         for group in ids.iter().filter_map(|id| table.groups.get(id)) {
-            self.wake_group(&group.name);
+            self.wake_group(&group.name, slots);
         }
     }
 
-    fn wake_groups_of(&mut self, node: &str, table: &ReplicationTable, name: &str) {
+    fn wake_groups_of(
+        &mut self,
+        node: &str,
+        table: &ReplicationTable,
+        name: &str,
+        slots: &ReplicaSlots,
+    ) {
         if node == name {
             return self.wake_all();
         }
         for group in table.groups_of(node).filter(|group| group.replica(name).is_some()) {
-            self.wake_group(&group.name);
+            self.wake_group(&group.name, slots);
         }
     }
 
-    /// Returns the groups to step at `now`. `all` lists the node's groups.
-    pub(super) fn due_groups<'a>(
+    /// Returns the groups that are woken, or whose timer has expired at `now`.
+    pub(super) fn due_groups(
         &mut self,
         now: LocalTime,
-        all: impl Iterator<Item = &'a String>,
-    ) -> &BTreeSet<String> {
+        slots: &ReplicaSlots,
+    ) -> impl Iterator<Item = SlotId> + use<'_> {
+        self.collect(now, slots);
+        self.groups.union(&self.expired).copied()
+    }
+
+    /// Returns the woken groups, and those whose timer has expired at `now`.
+    pub(super) fn take_due_groups(
+        &mut self,
+        now: LocalTime,
+        slots: &ReplicaSlots,
+    ) -> (BTreeSet<SlotId>, BTreeSet<SlotId>) {
+        self.collect(now, slots);
+        (std::mem::take(&mut self.groups), std::mem::take(&mut self.expired))
+    }
+
+    fn collect(&mut self, now: LocalTime, slots: &ReplicaSlots) {
         if std::mem::take(&mut self.wakes_all_groups) {
-            self.groups.extend(all.cloned());
+            self.groups.extend(slots.ids());
         }
         while self.queue.first().is_some_and(|(at, _)| *at <= now) {
-            self.groups.extend(self.queue.pop_first().map(|(_, group)| group));
+            self.expired.extend(self.queue.pop_first().map(|(_, id)| id));
         }
-        &self.groups
-    }
-
-    /// Like [`Wakeups::due_groups`], for a caller that is about to step them.
-    pub(super) fn take_due_groups<'a>(
-        &mut self,
-        now: LocalTime,
-        all: impl Iterator<Item = &'a String>,
-    ) -> BTreeSet<String> {
-        self.due_groups(now, all);
-        std::mem::take(&mut self.groups)
     }
 
     pub(super) fn take_is_node_due(&mut self, now: LocalTime) -> bool {
@@ -123,26 +146,32 @@ impl Wakeups {
         self.node_timer = at;
     }
 
-    /// Replaces what a group is waiting for.
-    pub(super) fn sleep(&mut self, group: &str, until: Option<LocalTime>, inputs: &[SharedInput]) {
-        if self.timers.get(group).copied() != until {
-            if let Some((name, at)) = self.timers.remove_entry(group) {
-                self.queue.remove(&(at, name));
-            }
-            self.timers.extend(until.map(|at| (group.to_owned(), at)));
+    pub(super) fn set_timer(&mut self, id: SlotId, at: Option<LocalTime>) {
+        let previous = match at {
+            Some(at) => self.timers.insert(id, at),
+            None => self.timers.remove(&id),
+        };
+        if let Some(previous) = previous {
+            self.queue.remove(&(previous, id));
         }
-        self.queue.extend(until.map(|at| (at, group.to_owned())));
+        self.queue.extend(at.map(|at| (at, id)));
+    }
+
+    /// Replaces what a group is waiting for.
+    pub(super) fn sleep(&mut self, id: SlotId, until: Option<LocalTime>, inputs: &[SharedInput]) {
+        self.set_timer(id, until);
         for waiters in self.waiters.values_mut() {
-            waiters.remove(group);
+            waiters.remove(&id);
         }
         for input in inputs {
-            self.waiters.entry(*input).or_default().insert(group.to_owned());
+            self.waiters.entry(*input).or_default().insert(id);
         }
     }
 
-    /// Returns when the next step is due.
+    /// Returns when the next step or look is due.
     pub(super) fn next_time(&self, now: LocalTime) -> Option<LocalTime> {
-        if self.is_node_woken || self.wakes_all_groups || !self.groups.is_empty() {
+        let has_due_group = !self.groups.is_empty() || !self.expired.is_empty();
+        if self.is_node_woken || self.wakes_all_groups || has_due_group {
             return Some(now);
         }
         self.queue.first().map(|(at, _)| *at).into_iter().chain(self.node_timer).min()

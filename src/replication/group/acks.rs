@@ -39,6 +39,8 @@ pub struct WriteActivity {
     pub stored: u64,
     /// The end of the last write that has waited for replicas.
     pub awaited: Option<LogPosition>,
+    /// True while a permit is in flight.
+    pub has_permits: bool,
     /// True while a request is waiting for replicas.
     pub is_waiting: bool,
     /// True while one of those requests has written.
@@ -55,20 +57,47 @@ pub struct WriteActivity {
     pub is_open: bool,
 }
 
-/// The driver's view of the host's writers.
+/// The driver's view of the writers of one group.
 pub trait WritePath {
-    /// Returns the position that a replica has confirmed in a group.
-    fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition>;
+    /// Returns the position that a replica has confirmed.
+    fn confirmed(&self, replica: ReplicaId) -> Option<LogPosition>;
 
-    /// Returns [`AckTracker::confirmation_times`] of a group.
-    fn confirmation_times(&self, group: &str) -> BTreeMap<ReplicaId, Duration>;
+    /// Returns [`AckTracker::confirmation_times`].
+    fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration>;
 
-    /// Returns what the writers of a group have done so far.
-    fn activity(&self, group: &str) -> WriteActivity;
+    /// Returns what the writers have done so far.
+    fn activity(&self) -> WriteActivity;
 
-    /// Like [`WriteActivity::oldest_permit`], for the second oldest permit of a group. It may take
-    /// repeated calls to find that permit.
-    fn second_oldest_permit(&self, group: &str) -> Duration;
+    /// Like [`WriteActivity::oldest_permit`], for the second oldest permit. It may take repeated
+    /// calls to find that permit. The result may be too high until it reaches `limit`.
+    fn second_oldest_permit(&self, limit: Duration) -> Duration;
+}
+
+/// The write paths of a node's groups.
+pub trait WritePaths {
+    /// Returns the write path of a group.
+    fn of(&self, group: &str) -> Box<dyn WritePath + '_>;
+}
+
+/// The write path of a group that has no gate yet.
+pub(crate) struct NoWrites;
+
+impl WritePath for NoWrites {
+    fn confirmed(&self, _: ReplicaId) -> Option<LogPosition> {
+        None
+    }
+
+    fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration> {
+        BTreeMap::new()
+    }
+
+    fn activity(&self) -> WriteActivity {
+        WriteActivity::default()
+    }
+
+    fn second_oldest_permit(&self, _: Duration) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The origin of a write, which determines what it waits for in `async` mode.

@@ -34,11 +34,12 @@
 
 use std::time::Duration;
 
+use super::acks::WritePaths;
 use super::health::PrimaryFault;
 use super::primary::{PrimaryMachine, step_interval};
 use super::promiser::Promiser;
 use super::sampler::{PendingRead, PositionSample, PositionSampler, SentReport};
-use super::vacancy::VacancyWatch;
+use super::vacancy::{VacancyWatch, silent_at};
 use crate::base::{LocalTime, Status, Token};
 use crate::ledger::replication::{
     GroupPhase, GroupReplica, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause,
@@ -146,6 +147,9 @@ pub(crate) struct ReplicaMachine {
     lease: LeaseRole,
     ended: Option<EndedEpoch>,
     read: Option<PendingRead>,
+    /// True if the last step has issued a routine read, and has set the timer for the next. Nothing
+    /// else waits for that read to return.
+    pub(crate) is_read_routine: bool,
     /// The last round (see [`GroupRow::round`]) that this node has seen.
     round: Option<u64>,
     /// Time at which the host reported that it cannot reach its current primary.
@@ -176,6 +180,7 @@ impl ReplicaMachine {
             lease: LeaseRole::Idle,
             ended: None,
             read: None,
+            is_read_routine: false,
             round: None,
             link_down_since: None,
             has_connected: false,
@@ -185,6 +190,10 @@ impl ReplicaMachine {
             is_dropped: false,
             is_done: false,
         }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
     }
 
     /// Records a newly acquired lease.
@@ -256,8 +265,7 @@ impl ReplicaMachine {
         let since = self.promiser.written(group, now)?.behind_since(position);
         // Until the next read of its position is overdue, the replica has probably advanced.
         let read_at = self.sampler.issued_at?;
-        let until =
-            if now - read_at < 2 * group.settings.report_interval() { read_at } else { now };
+        let until = if now - read_at < 2 * group.settings.read_interval() { read_at } else { now };
         Some(since.map_or(Duration::ZERO, |since| until - since))
     }
 
@@ -294,7 +302,34 @@ impl ReplicaMachine {
         self.primary().filter(|primary| primary.is_open).map(|primary| primary.epoch)
     }
 
-    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
+    /// Checks the inputs that wake nobody. Returns when to do that again; `None` if they require a
+    /// step now.
+    pub(crate) fn look(
+        &mut self,
+        group: &GroupRow,
+        writes: &dyn WritePaths,
+        now: LocalTime,
+    ) -> Option<LocalTime> {
+        let LeaseRole::Primary { primary, .. } = &mut self.lease else {
+            return silent_at(group, self.promiser.serving_until(group)).filter(|at| *at > now);
+        };
+        let is_quiet =
+            self.read.is_none() && primary.look(group, writes.of(&self.name).activity(), now);
+        is_quiet.then(|| now.next_multiple(step_interval(group)))
+    }
+
+    /// Completes a call. Returns whether that requires a step.
+    pub(crate) fn on_result(
+        &mut self,
+        call: CallId,
+        completion: CallCompletion,
+        now: LocalTime,
+    ) -> bool {
+        let is_unchanged = matches!(
+            completion,
+            CallCompletion::Finished(CallResult::Position(position))
+                if Some(position) == self.sampler.position()
+        );
         if self.vacancy.pacer.awaits(call) {
             self.vacancy.pacer.complete(call, completion, now);
         } else if self.lease_pacer.awaits(call) {
@@ -310,6 +345,7 @@ impl ReplicaMachine {
         } else if let LeaseRole::Primary { primary, .. } = &mut self.lease {
             primary.on_result(call, completion, now);
         }
+        !(self.is_read_routine && is_unchanged)
     }
 
     fn on_own_result(
@@ -391,10 +427,10 @@ impl ReplicaMachine {
         }
     }
 
-    /// Issues the next calls.
-    pub(crate) fn step(&mut self, context: &mut PollContext<'_>) {
-        let table = context.table;
-        let group = table.group(&self.name).filter(|group| group.replica(context.name).is_some());
+    /// Issues the next calls. `group` is the group's row.
+    pub(crate) fn step(&mut self, group: Option<&GroupRow>, context: &mut PollContext<'_>) {
+        self.is_read_routine = false;
+        let group = group.filter(|group| group.replica(context.name).is_some());
         let Some(group) = group else { return self.retire(true, context) };
         if context.replica_id.is_none() {
             return self.retire(false, context);
@@ -527,7 +563,7 @@ impl ReplicaMachine {
             && ttl == promotion.lease_ttl
             && self.ended.as_ref().is_none_or(|ended| ended.epoch != promotion.epoch)
         {
-            let primary = Box::new(PrimaryMachine::new(group, promotion.epoch, context));
+            let primary = Box::new(PrimaryMachine::new(promotion.epoch, context));
             let grant = self.lease_epoch().map(|token| LockGrant { token, is_active: false });
             self.lease = LeaseRole::Primary { primary, ttl, grant };
         }
@@ -694,7 +730,6 @@ impl ReplicaMachine {
 
     /// Issues the group's next call, such as a role change or a position read.
     fn drive_host(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
-        let name = self.name.clone();
         let mut needs_sample = false;
         match &mut self.lease {
             LeaseRole::SteppingDown { .. } => return,
@@ -717,14 +752,19 @@ impl ReplicaMachine {
                     }
                     let kind = ReplicaCall::Promoted(epoch);
                     let op = PrimaryOp::Promoted { lease_ttl: *ttl };
-                    return context.propose(&mut self.pacer, kind, &name, epoch, op);
+                    return context.propose(&mut self.pacer, kind, &self.name, epoch, op);
                 }
             }
 
             LeaseRole::Primary { primary, .. } => needs_sample = primary.needs_sample(),
         }
-        if self.sampler.is_due(group, context) || needs_sample {
+        let measures_lag = self.primary().is_some_and(|primary| !primary.is_steady);
+        if self.sampler.is_due(group, measures_lag, context) || needs_sample {
             self.read_position(context);
+            if self.lease_epoch().is_none() && !self.sampler.is_read_awaited(group, context) {
+                self.is_read_routine = true;
+                context.wake_at(context.now.next_multiple(group.settings.read_interval()));
+            }
         }
     }
 
@@ -764,8 +804,11 @@ impl ReplicaMachine {
     }
 
     /// Returns the position report to send, if any.
-    pub(crate) fn next_report(&self, context: &mut PollContext<'_>) -> Option<SentReport> {
-        let group = context.table.group(&self.name)?;
+    pub(crate) fn next_report(
+        &self,
+        group: &GroupRow,
+        context: &mut PollContext<'_>,
+    ) -> Option<SentReport> {
         group.replica(context.name)?;
         let replica_id = context.session.and(context.replica_id)?;
         let is_detached = self.host == HostRole::Detached;
@@ -804,7 +847,7 @@ impl ReplicaMachine {
             ended_in,
             is_ledger_slow: is_too_slow(context.latency.renewal, group.settings.lease_ttl),
             replica_id,
-            confirmation_times: context.writes.confirmation_times(&self.name),
+            confirmation_times: context.writes.confirmation_times(),
             is_clock_slow: context.is_clock_slow,
             slow_writes: self.primary().and_then(PrimaryMachine::slow_writes),
             is_awaiting_writes: self.is_awaiting_writes(),

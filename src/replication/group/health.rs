@@ -48,8 +48,7 @@ impl PrimaryFault {
     pub(crate) fn outlasts_role(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
         match self {
             PrimaryFault::WriteStuck => {
-                context.writes.activity(&group.name).oldest_permit
-                    >= group.settings.failure_timeout / 2
+                context.writes.activity().oldest_permit >= group.settings.failure_timeout / 2
             }
             // Only another term as primary could show that these have ended.
             PrimaryFault::StorageFailing | PrimaryFault::Unreachable => true,
@@ -163,6 +162,11 @@ impl PrimaryHealth {
         }
     }
 
+    /// Returns whether nothing could turn into a fault by merely lasting.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.fault.is_none() && self.failures.is_none()
+    }
+
     fn observe(&mut self, lag: &LagMeter, was_paused: bool, context: &PollContext<'_>) {
         let now = context.now;
         let polled_at = std::mem::replace(&mut self.polled_at, now);
@@ -190,7 +194,7 @@ impl PrimaryHealth {
             self.blocked = None;
             return;
         }
-        let waiting = context.writes.second_oldest_permit(&group.name);
+        let waiting = context.writes.second_oldest_permit(half);
         let waited = std::mem::replace(&mut self.waited, waiting);
         if waiting >= half || drop_count != self.drop_count {
             let started_at = LocalTime(now.0.saturating_sub(waiting.max(waited)));

@@ -37,7 +37,6 @@ use super::sampler::{PendingRead, PositionMark, PositionSample};
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
     AbortReason, GroupReplica, GroupRow, PrimaryOp, PromiseUse, ReplicaId, ReplicationMode,
-    ReplicationTable,
 };
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
@@ -74,7 +73,7 @@ pub(crate) enum LossExposure {
 pub(crate) struct InSyncSet {
     epoch: Token,
     pub(crate) pacer: CallPacer<()>,
-    polled_at: LocalTime,
+    pub(crate) polled_at: LocalTime,
     /// Time at which the replicas' reports were last considered for a new read.
     read_at: LocalTime,
     pub(crate) exposure: LossExposure,
@@ -123,7 +122,7 @@ impl InSyncSet {
     pub(crate) fn ack_set(
         &self,
         group: &GroupRow,
-        table: &ReplicationTable,
+        context: &PollContext<'_>,
     ) -> Option<Vec<ReplicaId>> {
         if group.in_sync() < group.settings.min_in_sync as usize {
             return None;
@@ -136,7 +135,7 @@ impl InSyncSet {
             .replicas
             .iter()
             .filter(must_confirm)
-            .map(|replica| Some(table.host(group, &replica.node)?.id))
+            .map(|replica| Some(context.host(group, &replica.node)?.id))
             .collect()
     }
 
@@ -177,6 +176,16 @@ impl InSyncSet {
         }
     }
 
+    /// Records a look in place of a step. Returns false if it is so late that a step must notice
+    /// the stall.
+    pub(crate) fn skip_step(&mut self, group: &GroupRow, now: LocalTime) -> bool {
+        let is_on_time = now - self.polled_at <= 2 * group.settings.report_interval();
+        if is_on_time {
+            self.polled_at = now;
+        }
+        is_on_time
+    }
+
     /// Proposes the next change.
     pub(crate) fn step(
         &mut self,
@@ -186,7 +195,8 @@ impl InSyncSet {
         context: &mut PollContext<'_>,
     ) {
         let interval = group.settings.report_interval();
-        let polled_at = std::mem::replace(&mut self.polled_at, context.now);
+        let polled_at = self.polled_at;
+        self.polled_at = polled_at.max(context.now);
         // An `async` primary that acknowledges writes owes its loss bound, however slow it is.
         let may_wait =
             group.settings.mode == ReplicationMode::Sync || lag.is_idle(group, context.now);

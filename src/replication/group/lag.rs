@@ -41,9 +41,7 @@ pub(crate) fn reached(
     context: &PollContext<'_>,
 ) -> Option<LogPosition> {
     let position = match group.settings.mode {
-        ReplicationMode::Sync => {
-            context.writes.confirmed(&group.name, context.table.host(group, &replica.node)?.id)
-        }
+        ReplicationMode::Sync => context.writes.confirmed(context.host(group, &replica.node)?.id),
         ReplicationMode::Async => {
             let promise = context.promise(group, replica).filter(|promise| {
                 group.promise_use() == PromiseUse::Possible
@@ -91,6 +89,7 @@ struct ReplicaEvidence {
     received_at: LocalTime,
     /// When it was last unable to report its link.
     silent_at: Option<LocalTime>,
+    is_running: bool,
 }
 
 #[derive(Debug)]
@@ -116,10 +115,10 @@ pub(crate) struct LagMeter {
 }
 
 impl LagMeter {
-    pub(crate) fn new(group: &GroupRow, context: &PollContext<'_>) -> LagMeter {
+    pub(crate) fn new(context: &PollContext<'_>) -> LagMeter {
         LagMeter {
             promoted_at: context.now,
-            activity: context.writes.activity(&group.name),
+            activity: context.writes.activity(),
             last_write_at: None,
             last_stored_at: None,
             unleased_at: None,
@@ -140,7 +139,7 @@ impl LagMeter {
         read: Option<PendingRead>,
         context: &PollContext<'_>,
     ) {
-        let activity = context.writes.activity(&group.name);
+        let activity = context.writes.activity();
         let previous = std::mem::replace(&mut self.activity, activity);
         if previous.stored != activity.stored {
             self.last_stored_at = Some(context.now);
@@ -175,6 +174,14 @@ impl LagMeter {
         self.collect_evidence(group, context);
     }
 
+    /// Records that the running replicas, which were all current at the last step, have remained so
+    /// until `at`.
+    pub(crate) fn extend_reception(&mut self, at: LocalTime) {
+        for evidence in self.evidence.values_mut().filter(|evidence| evidence.is_running) {
+            evidence.received_at = evidence.received_at.max(at);
+        }
+    }
+
     fn record(&mut self, at: LocalTime, written: LogPosition) {
         let (last_at, last) = self.history.last().unwrap_or((at, written));
         self.history.push(at.max(last_at), written.max(last));
@@ -188,10 +195,10 @@ impl LagMeter {
             || group.settings.mode == ReplicationMode::Async && is_slow;
         // A host whose gate is closed may be unable to send even keep-alives, as Redis is.
         let is_suspended = self.unleased_at == Some(now) && !self.activity.is_open;
-        let mut old = std::mem::take(&mut self.evidence);
+        self.evidence.retain(|node, _| group.others().any(|replica| replica.node == *node));
         for replica in group.others() {
             let new = ReplicaEvidence { received_at: now, ..ReplicaEvidence::default() };
-            let mut evidence = old.remove(&replica.node).unwrap_or(new);
+            let evidence = self.evidence.entry(replica.node.clone()).or_insert(new);
             let position = reached(group, replica, context);
             let is_link_up = is_link_up(group, replica, context);
             let has_promises = context.relies_on_promises(group, replica);
@@ -210,7 +217,7 @@ impl LagMeter {
                 evidence.silent_at = Some(now);
             }
             evidence.position = position.or(evidence.position);
-            self.evidence.insert(replica.node.clone(), evidence);
+            evidence.is_running = replica.session.is_some();
         }
     }
 

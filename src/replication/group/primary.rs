@@ -3,25 +3,28 @@
 //! Five state machines share these duties: one maintains the in-sync set, one watches the
 //! primary's health, one collects promises, one reports lapses of the lease, and one runs
 //! switchovers.
+//!
+//! A `sync` primary is *steady* while none of them waits for anything. It then needs no step
+//! between the reads of its position and its requests for promises, but only a look at its gate.
 
 use std::time::Duration;
 
-use super::acks::AckRule;
+use super::acks::{AckRule, WriteActivity};
 use super::health::{PrimaryFault, PrimaryHealth};
 use super::in_sync::{InSyncSet, LossExposure};
-use super::lag::LagMeter;
+use super::lag::{LagMeter, is_link_up, reached};
 use super::lapse::LapseReporter;
 use super::promises::PromiseCollector;
-use super::sampler::{PendingRead, PositionSample};
+use super::sampler::{PendingRead, PositionSample, is_awaited};
 use super::switchover::SwitchoverMachine;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupRow, LogPosition, Migration, MigrationStep, ReplicationTable, SlowWrites,
+    GroupReplica, GroupRow, Migration, MigrationStep, ReplicationMode, SlowWrites,
 };
 use crate::replication::calls::CallCompletion;
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
-use crate::replication::exchange::PrimaryStanding;
+use crate::replication::exchange::{PrimaryStanding, PromiseExchange};
 
 /// A primary is saturated if an ordinary write takes this long.
 const SLOW_WRITE: Duration = Duration::from_secs(2);
@@ -29,8 +32,8 @@ const SLOW_WRITE: Duration = Duration::from_secs(2);
 /// A write's timeout, and the loss of a lease, are noticed at most this late.
 const STEP_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the longest time between the steps of a lease's holder. Writers do not wake the driver,
-/// and neither does a lost lease, or a `position` callback that hangs.
+/// Returns the longest time between the steps or looks of a lease's holder. Writers do not wake the
+/// driver, and neither does a lost lease, or a `position` callback that hangs.
 pub(super) fn step_interval(group: &GroupRow) -> Duration {
     let settings = &group.settings;
     settings.report_interval().min(settings.failure_timeout / 4).min(STEP_INTERVAL_MAX)
@@ -41,6 +44,7 @@ pub(crate) struct PrimaryMachine {
     pub(crate) epoch: Token,
     /// True once the gate has opened.
     pub(crate) is_open: bool,
+    pub(crate) is_steady: bool,
     pub(crate) lag: LagMeter,
     in_sync: InSyncSet,
     health: PrimaryHealth,
@@ -57,12 +61,13 @@ pub(crate) struct PrimaryMachine {
 }
 
 impl PrimaryMachine {
-    pub(crate) fn new(group: &GroupRow, epoch: Token, context: &PollContext<'_>) -> PrimaryMachine {
+    pub(crate) fn new(epoch: Token, context: &PollContext<'_>) -> PrimaryMachine {
         let now = context.now;
-        let lag = LagMeter::new(group, context);
+        let lag = LagMeter::new(context);
         PrimaryMachine {
             epoch,
             is_open: false,
+            is_steady: false,
             in_sync: InSyncSet::new(epoch, now),
             switchover: SwitchoverMachine::new(epoch),
             health: PrimaryHealth::new(epoch, &lag, now),
@@ -89,24 +94,44 @@ impl PrimaryMachine {
         (time >= SLOW_WRITE).then_some(SlowWrites::Ordinary(rounded))
     }
 
-    pub(crate) fn ack_rule(
-        &self,
-        group: &GroupRow,
-        table: &ReplicationTable,
-        floor: Option<LogPosition>,
-    ) -> AckRule {
+    pub(crate) fn ack_rule(&self, group: &GroupRow, context: &PollContext<'_>) -> AckRule {
         AckRule {
             epoch: self.epoch,
             mode: group.settings.mode,
-            replicas: self.in_sync.ack_set(group, table),
+            replicas: self.in_sync.ack_set(group, context),
             is_at_bound: self.in_sync.exposure == LossExposure::AtBound,
-            floor,
+            floor: context.progress(group, None).and_then(|progress| progress.floor),
         }
     }
 
-    /// Returns whether `in_sync` or `switchover` needs a new reading of the primary's log position.
+    /// Returns whether a new reading of the primary's log position is needed at once.
     pub(crate) fn needs_sample(&mut self) -> bool {
-        self.in_sync.needs_sample() || self.switchover.needs_sample()
+        self.lag.end().is_none() && self.sample.is_none()
+            || self.in_sync.needs_sample()
+            || self.switchover.needs_sample()
+    }
+
+    /// Returns whether a step can be skipped, given the gate's current `activity`.
+    pub(crate) fn look(
+        &mut self,
+        group: &GroupRow,
+        activity: WriteActivity,
+        now: LocalTime,
+    ) -> bool {
+        self.is_steady
+            && activity.is_open
+            && !activity.has_permits
+            && activity.storage_failures == self.lag.activity.storage_failures
+            && self.in_sync.skip_step(group, now)
+    }
+
+    /// Returns whether a replica's renewal of its promise needs no step, because another's is due.
+    pub(in crate::replication) fn awaits_promise(
+        &self,
+        group: &GroupRow,
+        exchange: &PromiseExchange,
+    ) -> bool {
+        self.is_steady && group.is_armed() && self.promises.lacks_promise(group, exchange)
     }
 
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
@@ -137,9 +162,12 @@ impl PrimaryMachine {
             group.is_serving_in(self.epoch),
             "a primary must not act, or resume writes, after its handover or replacement"
         );
-        context.wake_at(context.now + step_interval(group));
+        context.look_at(context.now.next_multiple(step_interval(group)));
         if !has_lease {
             self.lag.unleased_at = Some(context.now);
+        }
+        if self.is_steady {
+            self.lag.extend_reception(self.in_sync.polled_at);
         }
         self.lag.observe(group, self.sample.as_ref(), read, context);
         if let Some(sample) = self.sample.take() {
@@ -158,6 +186,28 @@ impl PrimaryMachine {
         }
         let is_lagging = self.in_sync.exposure != LossExposure::WithinLimit;
         self.promises.step(group, self.standing, self.lag.written(), is_lagging, context);
+        self.is_steady = self.has_nothing_to_await(group, context);
+    }
+
+    fn has_nothing_to_await(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
+        let is_gone = |r: &GroupReplica| r.session.is_none() && !r.in_sync && !r.is_joining;
+        let is_current = |replica: &GroupReplica| {
+            let position = reached(group, replica, context);
+            replica.session.is_some()
+                && replica.is_settled()
+                && is_link_up(group, replica, context) == Some(true)
+                && position >= self.lag.end()
+                && self.lag.behind_since(group, position).is_none()
+        };
+        group.settings.mode == ReplicationMode::Sync
+            && self.standing == PrimaryStanding::Leased
+            && !self.lag.activity.has_permits
+            && !self.in_sync.needs_ledger
+            && self.health.is_sound()
+            && context.closing.is_none()
+            && context.is_available()
+            && !is_awaited(group, context)
+            && group.others().all(|replica| is_gone(replica) || is_current(replica))
     }
 
     /// A primary that is cut off from the ledger keeps its role only while it does not need the

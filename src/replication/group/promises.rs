@@ -33,7 +33,9 @@ use crate::ledger::replication::{
 use crate::replication::calls::CallPacer;
 use crate::replication::command::DriverCommand;
 use crate::replication::context::PollContext;
-use crate::replication::exchange::{PrimaryStanding, ReceivedPromise, WantedPromise};
+use crate::replication::exchange::{
+    PrimaryStanding, PromiseExchange, ReceivedPromise, WantedPromise,
+};
 
 /// Number of requests per lease TTL. Two in a row can be lost before the gate closes.
 const REQUESTS_PER_TTL: u32 = 4;
@@ -161,6 +163,16 @@ impl PromiseCollector {
                 sent: oldest.sent,
             });
         }
+    }
+
+    /// Returns whether the next extension still needs a newer promise from some replica.
+    pub(in crate::replication) fn lacks_promise(
+        &self,
+        group: &GroupRow,
+        exchange: &PromiseExchange,
+    ) -> bool {
+        let mut latest = group.others().map(|replica| exchange.latest(group.id, &replica.node));
+        latest.any(|promise| promise.map(ReceivedPromise::sent_at) <= self.extended_from)
     }
 
     /// Returns whether the gate is certain to close before `joiner` could report.

@@ -1,14 +1,14 @@
 //! [`PositionSampler`]: decides when a replica reads its position and what it reports.
 //!
 //! A *read* calls the host's `position` callback. A *report* sends the resulting position to the
-//! ledger.
+//! ledger. A position that nobody awaits is read rarely, and reported only if it has changed.
 
 use std::time::Duration;
 
 use crate::base::LocalTime;
 use crate::ledger::replication::{
-    GroupPhase, GroupRow, HostStage, LogPosition, MigrationStep, PositionReport, ReplicaPosition,
-    ReplicationMode,
+    GroupPhase, GroupReplica, GroupRow, HostStage, LogPosition, MigrationStep, PositionReport,
+    ReplicaPosition, ReplicationMode,
 };
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
@@ -20,11 +20,10 @@ pub(crate) const URGENT_INTERVAL: Duration = Duration::from_millis(1);
 /// batch waits until the group's floor reaches the batch's position, and the floor rises only when
 /// the replicas report.
 const IMPORT_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum interval between reads while a replica of the group is catching up.
-const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between reads just after the group's row in the replication table has changed. The
-/// interval doubles after each read, up to the regular reporting interval
-/// (`GroupSettings::report_interval`).
+/// Maximum interval between reads while the position is awaited.
+const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between those reads just after the group's row in the replication table has changed.
+/// It doubles after each read.
 const FIRST_INTERVAL: Duration = Duration::from_millis(4);
 
 /// One result of the `position` callback.
@@ -130,8 +129,32 @@ impl PositionSampler {
         if self.is_current { self.last } else { None }
     }
 
+    /// Returns whether something waits for the next read, and would not wait for a routine one.
+    pub(crate) fn is_read_awaited(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
+        let Some(position) = self.position() else { return true };
+        // The replica's probes fail until it has reached its primary.
+        let is_in_epoch = position.log().is_some_and(|position| group.is_in_epoch(position));
+        let is_primary = group.is_served_by(context.name);
+        let is_catching_up = |replica: &GroupReplica| {
+            (is_primary || replica.node == context.name)
+                && replica.session.is_some()
+                && !replica.is_settled()
+        };
+        // A `sync` primary learns its replicas' positions from their confirmations.
+        group.serving().is_some() && !is_in_epoch
+            || group.replicas.iter().any(is_catching_up)
+            || is_migrating(group, context)
+            || group.settings.mode == ReplicationMode::Async && is_awaited(group, context)
+    }
+
     /// Returns whether a read is due. If not, requests a wake-up for the time of the next read.
-    pub(crate) fn is_due(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
+    /// `measures_lag` is true for a primary that is not steady.
+    pub(crate) fn is_due(
+        &mut self,
+        group: &GroupRow,
+        measures_lag: bool,
+        context: &mut PollContext<'_>,
+    ) -> bool {
         if self.group_rev.replace(group.rev) != Some(group.rev) {
             self.interval = FIRST_INTERVAL;
             let unproven_rev = group.replica(context.name).and_then(|local| local.unproven_rev);
@@ -141,7 +164,13 @@ impl PositionSampler {
             }
         }
         let Some(issued_at) = self.issued_at else { return true };
-        let interval = self.interval.min(max_interval(group, context));
+        let interval = if self.is_read_awaited(group, context) {
+            self.interval.min(awaited_interval(group, context))
+        } else if measures_lag {
+            group.settings.report_interval()
+        } else {
+            group.settings.read_interval()
+        };
         // Align the reads to multiples of the interval. Many groups then read at the same time, and
         // one ledger operation carries all their reports.
         context.is_due(issued_at.next_multiple(interval))
@@ -239,23 +268,23 @@ impl PositionSampler {
 
 /// Returns whether an election, an admission, a switchover or a migration may be waiting for this
 /// replica's position.
-fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
-    let primary =
-        group.incumbent().and_then(|promotion| context.table.host(group, &promotion.node));
+pub(super) fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
+    let primary = group.incumbent().and_then(|promotion| context.host(group, &promotion.node));
     let is_settled = group.replica(context.name).is_some_and(|own| own.is_settled());
     primary.is_none_or(|host| host.stage != HostStage::Open)
         || !is_settled
         || group.successor.is_some()
         || group.previous_members.is_some()
-        || context.table.migrations.values().any(|row| row.groups().contains(&group.id))
+        || is_migrating(group, context)
 }
 
-/// Returns the longest interval between reads that the group's state allows.
-fn max_interval(group: &GroupRow, context: &PollContext<'_>) -> Duration {
-    let mut interval = group.settings.report_interval();
-    if group.replicas.iter().any(|r| r.session.is_some() && !r.is_settled()) {
-        interval = interval.min(CATCH_UP_INTERVAL);
-    }
+fn is_migrating(group: &GroupRow, context: &PollContext<'_>) -> bool {
+    context.table.migrations.values().any(|row| row.groups().contains(&group.id))
+}
+
+/// Returns the longest interval between the reads of a position that is awaited.
+fn awaited_interval(group: &GroupRow, context: &PollContext<'_>) -> Duration {
+    let mut interval = group.settings.report_interval().min(AWAITED_INTERVAL);
     if group.settings.mode == ReplicationMode::Async && group.phase == GroupPhase::Serving {
         for row in context.table.imports(group.id) {
             let is_paused = row.step == MigrationStep::Fence;

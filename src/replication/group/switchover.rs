@@ -330,9 +330,7 @@ impl SwitchoverMachine {
             return self.is_drained() && !group.is_paused && !context.is_due(deadlines.switchover);
         }
         let removed = context.table.replica_migration(group.id).and_then(Migration::departing);
-        is_failing
-            || removed == Some(context.name)
-            || !context.table.is_available(group, context.name)
+        is_failing || removed == Some(context.name) || !context.is_available()
     }
 
     /// Advances the switchover to the successor that the group's row names.
@@ -529,7 +527,7 @@ impl SwitchoverMachine {
         context: &mut PollContext<'_>,
     ) {
         let is_staying = |replica: &&GroupReplica| {
-            let host = context.table.host(group, &replica.node);
+            let host = context.host(group, &replica.node);
             context.table.is_eligible(group, &replica.node)
                 && replica.session.is_some()
                 && host.is_some_and(|host| host.stage == HostStage::Open)

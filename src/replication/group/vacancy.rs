@@ -25,6 +25,16 @@ pub(crate) struct VacancyWatch {
     free_since: Option<(u64, LocalTime)>,
 }
 
+fn lease_ttl(group: &GroupRow) -> Duration {
+    group.serving().map_or(group.settings.lease_ttl, |promotion| promotion.lease_ttl)
+}
+
+/// Returns when the primary counts as silent, unless another of its requests arrives. Until then,
+/// it does not depend on the ledger.
+pub(super) fn silent_at(group: &GroupRow, serving_until: Option<LocalTime>) -> Option<LocalTime> {
+    serving_until.map(|until| LocalTime(until.0.saturating_sub(lease_ttl(group) / 2)))
+}
+
 impl VacancyWatch {
     /// Runs on a node that is neither primary nor winner. `serving_until` is from the primary's
     /// last request. `has_given_up` is true if the round's primary or winner was this node.
@@ -35,12 +45,13 @@ impl VacancyWatch {
         has_given_up: bool,
         context: &mut PollContext<'_>,
     ) {
-        let ttl = group.serving().map_or(group.settings.lease_ttl, |promotion| promotion.lease_ttl);
+        let ttl = lease_ttl(group);
         let interval = ttl / PINGS_PER_TTL;
-        // While the primary's requests keep arriving, it does not depend on the ledger.
-        let silent_at = serving_until.map(|until| LocalTime(until.0.saturating_sub(ttl / 2)));
-        if group.incumbent().is_some() && silent_at.is_none_or(|at| context.is_due(at)) {
-            context.ping_interval = Some(interval);
+        if group.incumbent().is_some() {
+            match silent_at(group, serving_until).filter(|at| *at > context.now) {
+                Some(at) => context.look_at(at),
+                None => context.ping_interval = Some(interval),
+            }
         }
         // A winner gains no time by acquiring leases that it cannot keep.
         let has_resumed = group.phase == GroupPhase::Serving && group.lease.is_some();

@@ -117,7 +117,7 @@ impl ReplicationState {
                 && let Some(gate) = &host.gate
                 && self.gates.add(group, gate.clone()).is_ok()
             {
-                publish_persistence(gate, group, self.driver.table());
+                publish_persistence(gate, self.driver.table().group(group));
                 self.driver.add_host(host.spec.clone());
                 host.configure(&mut self.driver);
                 self.driven_hosts.insert(group.clone(), host.clone());
@@ -490,7 +490,7 @@ impl ReplicationCore {
         let mut hasher = DefaultHasher::new();
         (state.refresh.is_loaded, state.driver.table().rev).hash(&mut hasher);
         state.hints.masked_primaries(state.driver.table()).for_each(|node| node.hash(&mut hasher));
-        state.gates.count_changes(state.driver.stepped()).hash(&mut hasher);
+        state.gates.count_changes(&state.driver).hash(&mut hasher);
         let digest = hasher.finish();
         if state.refresh.is_loaded && std::mem::replace(&mut state.routing_digest, digest) != digest
         {
@@ -525,15 +525,17 @@ impl ReplicationCore {
             return (Vec::new(), None);
         }
         self.update_registration(state);
-        for (group, token) in state.gates.take_lost_leases(state.driver.due_groups(now)) {
+        for (group, token) in state.gates.take_lost_leases(state.driver.due_leases(now)) {
             state.driver.on_lease_lost(&group, token);
         }
 
         state.gates.publish(state.driver.table(), self.session.name());
         let polled = state.driver.poll(now, &self.writes);
         // A command may reopen a gate whose lease has lapsed since the last look.
-        state.gates.count_changes(state.driver.stepped());
-        self.update_readiness(state, state.driver.stepped());
+        state.gates.count_changes(&state.driver);
+        for group in state.driver.stepped() {
+            self.update_readiness(state, group.name, group.row, Some(group.machine));
+        }
         if *lock(&self.session.context.unwritable_groups) != *state.driver.unwritable_groups() {
             lock(&self.session.context.unwritable_groups)
                 .clone_from(state.driver.unwritable_groups());

@@ -12,7 +12,7 @@ use super::gates::publish_persistence;
 use super::host::HostKind;
 use super::open_host::OpenHost;
 use crate::base::sync::lock;
-use crate::base::{Error, LocalTime, Result, Status, Token};
+use crate::base::{Error, LocalTime, Moment, Result, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::queries::TableRevision;
 use crate::ledger::replication::{FailsafeEndpoint, ReplicationOp};
@@ -53,6 +53,8 @@ impl ReplicationCore {
     pub(super) fn execute_commands(self: &Arc<Self>, commands: Vec<DriverCommand>) {
         let mut opens = Vec::new();
         let mut observed = Vec::new();
+        // With one time for all requests, a group's promises extend its gate once, not one by one.
+        let sent = self.session.context.now();
         for command in commands {
             match command {
                 DriverCommand::Campaign { group, ttl } => self.campaign(&group, ttl),
@@ -75,7 +77,7 @@ impl ReplicationCore {
                     }
                 }
                 DriverCommand::RequestPromises { call, to, request, timeout } => {
-                    self.request_promises(call, &to, request, timeout)
+                    self.request_promises(call, &to, request, sent, timeout)
                 }
                 DriverCommand::Ping(call) => self.spawn(call, |core| {
                     core.engine().read(TableRevision).map(|_| CallResult::Done)
@@ -129,13 +131,13 @@ impl ReplicationCore {
         call: CallId,
         to: &FailsafeEndpoint,
         request: Vec<u8>,
+        sent: Moment,
         timeout: Duration,
     ) {
         let Some(links) = &self.links else {
             return self.complete(call, Err(Status::Unsupported.into()));
         };
         let core = Arc::downgrade(self);
-        let sent = self.session.context.now();
         let done = move |response: Result<Vec<u8>>| {
             if let Some(core) = core.upgrade() {
                 core.complete(
@@ -176,7 +178,7 @@ impl ReplicationCore {
         }
         let gate = Gate::open_for_group(&self.registry, &self.session, group)?;
         let mut state = lock(&self.state);
-        publish_persistence(&gate, group, state.driver.table());
+        publish_persistence(&gate, state.driver.table().group(group));
         let added = state.gates.add(group, gate.clone());
         drop(state);
         // A concurrent `shutdown` may have missed this gate.

@@ -4,7 +4,7 @@
 //! A *routing entry* is one atomic word per shard, which holds the shard's state and the index of
 //! its gate. The *publisher* writes these entries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::{LocalTime, Result, Token};
@@ -13,6 +13,7 @@ use crate::ledger::replication::{
     GroupId, GroupRow, MigrationStep, Persistence, ReplicationTable, SHARDS_MAX,
 };
 use crate::node::gate::Gate;
+use crate::replication::ReplicationDriver;
 
 struct GroupGateEntry {
     gate: Gate,
@@ -25,8 +26,8 @@ struct GroupGateEntry {
 }
 
 /// Tells the gate's writers whether its group requires synced writes.
-pub(super) fn publish_persistence(gate: &Gate, group: &str, table: &ReplicationTable) {
-    let persistence = table.group(group).map(|row| row.settings.persistence);
+pub(super) fn publish_persistence(gate: &Gate, group: Option<&GroupRow>) {
+    let persistence = group.map(|row| row.settings.persistence);
     gate.cell().set_requires_sync(persistence == Some(Persistence::Fsync));
 }
 
@@ -109,10 +110,10 @@ impl GroupGates {
         std::mem::take(&mut self.has_other_gates)
     }
 
-    /// Looks at the gates of `groups`. Returns how often any gate has been seen to open or close.
-    pub(super) fn count_changes(&mut self, groups: &BTreeSet<String>) -> u64 {
-        for group in groups {
-            if let Some(entry) = self.gates.get_mut(group) {
+    /// Looks at the stepped groups' gates. Returns how often any gate has been seen to open or close.
+    pub(super) fn count_changes(&mut self, driver: &ReplicationDriver) -> u64 {
+        for group in driver.stepped() {
+            if let Some(entry) = self.gates.get_mut(group.name) {
                 let epoch = entry.gate.cell().check().ok();
                 self.changes += u64::from(std::mem::replace(&mut entry.open_epoch, epoch) != epoch);
             }
@@ -129,13 +130,16 @@ impl GroupGates {
     }
 
     /// Returns the recorded leases of `groups` that have ended since the last call.
-    pub(super) fn take_lost_leases(&mut self, groups: &BTreeSet<String>) -> Vec<(String, Token)> {
-        let take_lost = |group: &String| {
+    pub(super) fn take_lost_leases<'a>(
+        &mut self,
+        groups: impl Iterator<Item = &'a str>,
+    ) -> Vec<(String, Token)> {
+        let take_lost = |group: &str| {
             let GroupGateEntry { gate, token, .. } = self.gates.get_mut(group)?;
             let lost = token.take_if(|token| gate.lease_token() != Some(*token))?;
-            Some((group.clone(), lost))
+            Some((group.to_owned(), lost))
         };
-        groups.iter().filter_map(take_lost).collect()
+        groups.filter_map(take_lost).collect()
     }
 
     /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer

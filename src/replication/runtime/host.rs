@@ -41,8 +41,7 @@ pub trait ReplicaHost: Send + Sync {
     ///
     /// The position must cover every write that this node has acknowledged to a client or confirmed
     /// to the primary. In an `fsync` group, the position must cover only what has been persisted.
-    /// This callback must be cheap: it is called four times a second by default, and much more
-    /// often during a switchover.
+    /// This callback must be cheap: it runs at no fixed rate, and very often during a switchover.
     ///
     /// On a [`ShardHost`] that belongs to no group, `group` is empty. In that case, return
     /// [`ReplicaPosition::Empty`] only if a group may overwrite the host's data.

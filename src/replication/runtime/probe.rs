@@ -14,6 +14,7 @@ use crate::base::sync::{Condvar, lock};
 use crate::ledger::replication::{GroupRow, ProgressPage, ReplicaPosition};
 use crate::node::NotReady;
 use crate::node::table_feed::read_progress;
+use crate::replication::group::failover::ReplicaMachine;
 use crate::replication::{ReplicaRole, ReplicationDriver};
 
 /// How long a read of the positions is reused. Anyone may send probes, so this bounds the load.
@@ -120,9 +121,18 @@ impl ReplicationCore {
     }
 
     fn local_health(&self, driver: &ReplicationDriver, group: &GroupRow) -> ReplicaHealth {
+        self.health_of(driver, group, driver.machine(&group.name))
+    }
+
+    fn health_of(
+        &self,
+        driver: &ReplicationDriver,
+        group: &GroupRow,
+        machine: Option<&ReplicaMachine>,
+    ) -> ReplicaHealth {
         let name = self.session.name();
         let Some(replica) = group.replica(name) else { return ReplicaHealth::Absent };
-        let Some(machine) = driver.machine(&group.name) else { return ReplicaHealth::Detached };
+        let Some(machine) = machine else { return ReplicaHealth::Detached };
         let position = machine.sampler.position().and_then(|position| position.log());
         match machine.role() {
             ReplicaRole::Primary => ReplicaHealth::Primary,
@@ -138,34 +148,37 @@ impl ReplicationCore {
         }
     }
 
-    /// Makes the host of each of `groups` ready once one of its probes passes. In an election or a switchover
-    /// neither does, so a host stays ready until there is evidence against it.
-    pub(super) fn update_readiness<'a>(
+    /// Makes the host of a group ready once one of its probes passes. In an election or a
+    /// switchover neither does, so a host stays ready until there is evidence against it.
+    pub(super) fn update_readiness(
         &self,
         state: &ReplicationState,
-        groups: impl IntoIterator<Item = &'a String>,
+        name: &str,
+        group: Option<&GroupRow>,
+        machine: Option<&ReplicaMachine>,
     ) {
         let driver = &state.driver;
-        for name in groups {
-            let Some(host) = state.driven_hosts.get(name) else { continue };
-            let is_ready = driver.table().group(name).is_some_and(|group| {
-                let is_serving = match self.local_health(driver, group) {
-                    ReplicaHealth::Primary => !driver.unwritable_groups().contains(name),
-                    health => health == ReplicaHealth::Replicating,
-                };
-                is_serving || host.is_ready.load(SeqCst) && !self.is_stale(driver, group)
-            });
-            host.is_ready.store(is_ready, SeqCst);
-        }
+        let Some(host) = state.driven_hosts.get(name) else { return };
+        let is_serving = |group| match self.health_of(driver, group, machine) {
+            ReplicaHealth::Primary => !driver.unwritable_groups().contains(name),
+            health => health == ReplicaHealth::Replicating,
+        };
+        let is_ready = group.is_some_and(|group| {
+            host.is_ready.load(SeqCst) && !self.is_stale(driver, group, machine)
+                || is_serving(group)
+        });
+        host.is_ready.store(is_ready, SeqCst);
     }
 
     /// Returns whether this node's replica lacks the group's data, or has stopped receiving it.
-    fn is_stale(&self, driver: &ReplicationDriver, group: &GroupRow) -> bool {
+    fn is_stale(
+        &self,
+        driver: &ReplicationDriver,
+        group: &GroupRow,
+        machine: Option<&ReplicaMachine>,
+    ) -> bool {
         let name = self.session.name();
-        let (Some(replica), Some(machine)) = (group.replica(name), driver.machine(&group.name))
-        else {
-            return true;
-        };
+        let (Some(replica), Some(machine)) = (group.replica(name), machine) else { return true };
         let position = machine.sampler.position();
         !replica.is_settled()
             || matches!(position, Some(ReplicaPosition::Empty | ReplicaPosition::Resyncing))
@@ -190,7 +203,9 @@ impl ReplicationCore {
             let has_only_stale_replicas = groups.peek().is_some() && groups.all(is_cut_off);
             return has_only_stale_replicas.then_some(NotReady::NotReplicating);
         }
-        self.update_readiness(&state, state.driven_hosts.keys());
+        for name in state.driven_hosts.keys() {
+            self.update_readiness(&state, name, table.group(name), state.driver.machine(name));
+        }
         if state.replica_hosts.values().any(|host| host.is_ready.load(SeqCst)) {
             return None;
         }

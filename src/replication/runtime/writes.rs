@@ -23,8 +23,10 @@ use crate::ledger::replication::{LogPosition, Migration, ReplicaId, ReplicationM
 use crate::node::Gate;
 use crate::node::gate::group_of_gate;
 use crate::node::wake::WakeSignal;
+use crate::replication::group::acks::NoWrites;
 use crate::replication::{
     AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteActivity, WriteKind, WritePath,
+    WritePaths,
 };
 
 /// Who receives a write's verdict.
@@ -92,28 +94,6 @@ impl GroupWrites {
         Duration::from_nanos(self.clock.monotonic_ns())
     }
 
-    fn activity(&self) -> WriteActivity {
-        let cell = self.gate.cell();
-        let mut tracker = lock(&self.tracker);
-        if cell.take_written() {
-            tracker.record_writes();
-        }
-        if cell.take_dropped() {
-            tracker.record_drops();
-        }
-        if let Some(offset) = cell.take_observed() {
-            tracker.record_observation(offset);
-        }
-        let times = self.gate.write_times(tracker.waiting().map(|(permit, _)| permit.phase()));
-        WriteActivity {
-            storage_failures: cell.storage_failures(),
-            oldest_permit: times.oldest,
-            ordinary_write: times.ordinary,
-            is_open: cell.check().is_ok(),
-            ..tracker.activity()
-        }
-    }
-
     /// Publishes the rule to the tracker and to the write path. Returns the writes that
     /// complete as a result.
     fn set_rule(&self, rule: Option<AckRule>) -> Vec<WriteCompletion> {
@@ -164,6 +144,43 @@ impl GroupWrites {
     }
 }
 
+impl WritePath for Arc<GroupWrites> {
+    fn confirmed(&self, replica: ReplicaId) -> Option<LogPosition> {
+        lock(&self.tracker).confirmed(replica)
+    }
+
+    fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration> {
+        lock(&self.tracker).confirmation_times()
+    }
+
+    fn activity(&self) -> WriteActivity {
+        let cell = self.gate.cell();
+        let mut tracker = lock(&self.tracker);
+        if cell.take_written() {
+            tracker.record_writes();
+        }
+        if cell.take_dropped() {
+            tracker.record_drops();
+        }
+        if let Some(offset) = cell.take_observed() {
+            tracker.record_observation(offset);
+        }
+        let times = self.gate.write_times(tracker.waiting().map(|(permit, _)| permit.phase()));
+        WriteActivity {
+            has_permits: cell.in_flight() > 0,
+            storage_failures: cell.storage_failures(),
+            oldest_permit: times.oldest,
+            ordinary_write: times.ordinary,
+            is_open: cell.check().is_ok(),
+            ..tracker.activity()
+        }
+    }
+
+    fn second_oldest_permit(&self, limit: Duration) -> Duration {
+        self.gate.second_oldest_permit(limit)
+    }
+}
+
 impl ReplicaWaiter for GroupWrites {
     fn submit(&self, permit: Permit, access: LogAccess, timeout: Duration, done: VerdictReceiver) {
         self.wait(permit, WriteKind::Client, access, timeout, done);
@@ -210,9 +227,9 @@ impl PendingWrites {
         let mut completed =
             if gates.take_has_other_gates() { self.update_gates(gates) } else { Vec::new() };
         for group in driver.stepped() {
-            let Some(writes) = self.of_group(group) else { continue };
-            publish_persistence(&writes.gate, group, driver.table());
-            completed.extend(writes.set_rule(driver.ack_rule(group)));
+            let Some(writes) = self.of_group(group.name) else { continue };
+            publish_persistence(&writes.gate, group.row);
+            completed.extend(writes.set_rule(group.ack_rule.cloned()));
         }
         completed
     }
@@ -263,23 +280,12 @@ impl PendingWrites {
     }
 }
 
-impl WritePath for PendingWrites {
-    fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition> {
-        let writes = self.of_group(group)?;
-        lock(&writes.tracker).confirmed(replica)
-    }
-
-    fn confirmation_times(&self, group: &str) -> BTreeMap<ReplicaId, Duration> {
-        let Some(writes) = self.of_group(group) else { return BTreeMap::new() };
-        lock(&writes.tracker).confirmation_times()
-    }
-
-    fn activity(&self, group: &str) -> WriteActivity {
-        self.of_group(group).map(|writes| writes.activity()).unwrap_or_default()
-    }
-
-    fn second_oldest_permit(&self, group: &str) -> Duration {
-        self.of_group(group).map(|writes| writes.gate.second_oldest_permit()).unwrap_or_default()
+impl WritePaths for PendingWrites {
+    fn of(&self, group: &str) -> Box<dyn WritePath + '_> {
+        match self.of_group(group) {
+            Some(writes) => Box::new(writes),
+            None => Box::new(NoWrites),
+        }
     }
 }
 

@@ -44,6 +44,8 @@ fn silent_fault_costs_half_a_second_beyond_its_timeout() {
         c.start_writers(50_000);
         c.run_for(SECOND);
         c.apply_fault(0, fault);
+        // Unlike a real host, this one would notice only in its next `position` callback.
+        (1..3).for_each(|machine| c.check_link(c.pid(machine).unwrap(), "g1"));
         let failed_us = c.now_us;
         c.await_promotion();
         assert!(
@@ -354,12 +356,12 @@ fn paused_group_changes_its_primary_only_by_a_command() {
     c.kill(0);
     c.assert_blocked();
     c.fail_over(None, false).unwrap();
-    assert_eq!(c.await_promotion(), 1);
+    let second = c.await_promotion();
 
-    c.kill(1);
+    c.kill(second);
     c.assert_blocked();
     c.execute(ReplicationCommand::Resume("g1".into())).unwrap();
-    assert_eq!(c.await_promotion(), 2);
+    assert_eq!(c.await_promotion(), 3 - second);
 }
 
 #[test]

@@ -681,7 +681,8 @@ fn busy_group_reports_less_than_once_a_second_per_replica() {
     for mode in [Sync, Async] {
         let mut c = armed_group(3, mode);
         c.start_writers(50_000);
-        c.run_for(2 * SECOND);
+        // Use up the burst.
+        c.run_for(15 * SECOND);
         let before = c.route_ops;
         c.run_for(10 * SECOND);
         assert!((21..=26).contains(&(c.route_ops - before)), "{}", c.route_ops - before);

@@ -334,7 +334,7 @@ impl Cluster {
     }
 
     /// Writes a keep-alive record or reports the link, if the host does that.
-    fn check_link(&mut self, pid: Pid, group: &str) {
+    pub fn check_link(&mut self, pid: Pid, group: &str) {
         match self.role(pid, group) {
             HostRole::Primary(_) if self.host_params.writes_keep_alives => {
                 let idle_us =

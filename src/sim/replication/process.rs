@@ -18,8 +18,8 @@ use crate::ledger::replication::{
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
-    AckTracker, CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ReplicationOptions,
-    WakeupAudit, WriteActivity, WritePath,
+    AckTracker, CallId, CallResult, DriverCommand, HostCall, NoWrites, ReplicationDriver,
+    ReplicationOptions, WakeupAudit, WriteActivity, WritePath, WritePaths,
 };
 
 /// Default TTL of a group's lease.
@@ -168,29 +168,48 @@ impl GateView<'_> {
     }
 }
 
-impl WritePath for GateView<'_> {
-    fn confirmed(&self, group: &str, replica: ReplicaId) -> Option<LogPosition> {
-        self.gates.get(group)?.acks.confirmed(replica)
+impl WritePaths for GateView<'_> {
+    fn of(&self, group: &str) -> Box<dyn WritePath + '_> {
+        let Some(gate) = self.gates.get(group) else { return Box::new(NoWrites) };
+        let is_open = !gate.is_drained && self.open_epoch(group).is_some();
+        Box::new(GateWriters { gate, is_open, now_us: self.now_us })
+    }
+}
+
+struct GateWriters<'a> {
+    gate: &'a GateState,
+    is_open: bool,
+    now_us: u64,
+}
+
+impl GateWriters<'_> {
+    fn permit_age(&self, index: usize) -> Duration {
+        let permit = self.gate.in_flight.values().nth(index);
+        Duration::from_micros(permit.map_or(0, |(_, at_us)| self.now_us - at_us))
+    }
+}
+
+impl WritePath for GateWriters<'_> {
+    fn confirmed(&self, replica: ReplicaId) -> Option<LogPosition> {
+        self.gate.acks.confirmed(replica)
     }
 
-    fn confirmation_times(&self, group: &str) -> BTreeMap<ReplicaId, Duration> {
-        self.gates.get(group).map(|gate| gate.acks.confirmation_times()).unwrap_or_default()
+    fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration> {
+        self.gate.acks.confirmation_times()
     }
 
-    fn activity(&self, group: &str) -> WriteActivity {
-        let Some(gate) = self.gates.get(group) else { return WriteActivity::default() };
-        let oldest_us = gate.in_flight.values().next().map_or(self.now_us, |(_, at_us)| *at_us);
+    fn activity(&self) -> WriteActivity {
         WriteActivity {
-            storage_failures: gate.storage_failures,
-            oldest_permit: Duration::from_micros(self.now_us - oldest_us),
-            is_open: !gate.is_drained && self.open_epoch(group).is_some(),
-            ..gate.acks.activity()
+            has_permits: !self.gate.in_flight.is_empty(),
+            storage_failures: self.gate.storage_failures,
+            oldest_permit: self.permit_age(0),
+            is_open: self.is_open,
+            ..self.gate.acks.activity()
         }
     }
 
-    fn second_oldest_permit(&self, group: &str) -> Duration {
-        let second = self.gates.get(group).and_then(|gate| gate.in_flight.values().nth(1));
-        Duration::from_micros(second.map_or(0, |(_, at_us)| self.now_us - at_us))
+    fn second_oldest_permit(&self, _: Duration) -> Duration {
+        self.permit_age(1)
     }
 }
 
@@ -232,6 +251,10 @@ pub struct Process {
     /// Shared ID counter for requests and writes.
     pub last_id: u64,
     wake_us: u64,
+    /// Number of steps of its groups.
+    pub steps: u64,
+    /// Number of calls of `position`.
+    pub reads: u64,
 }
 
 impl Process {
@@ -351,6 +374,8 @@ impl Cluster {
             early_losses: Vec::new(),
             last_id: 0,
             wake_us: u64::MAX,
+            steps: 0,
+            reads: 0,
         });
         host.paused_until_us = 0;
         self.open_session(pid);
@@ -645,10 +670,10 @@ impl Cluster {
         }
         let mut completed = Vec::new();
         for group in process.driver.stepped() {
-            let Some(gate) = process.gates.get_mut(group) else { continue };
-            let writes =
-                gate.acks.update(process.driver.ack_rule(group), Duration::from_micros(now_us));
-            completed.extend((!writes.is_empty()).then(|| (group.clone(), writes)));
+            process.steps += 1;
+            let Some(gate) = process.gates.get_mut(group.name) else { continue };
+            let writes = gate.acks.update(group.ack_rule.cloned(), Duration::from_micros(now_us));
+            completed.extend((!writes.is_empty()).then(|| (group.name.to_owned(), writes)));
         }
         let has_closed = process.is_closing && process.driver.is_closed(None);
         process.is_closing &= !has_closed;
@@ -790,6 +815,11 @@ impl Cluster {
                     host_call,
                     HostCall::Follow { .. } | HostCall::Promote { .. }
                 ));
+                if let (HostCall::Position { .. }, Some(process)) =
+                    (&host_call, self.process_mut(pid))
+                {
+                    process.reads += 1;
+                }
                 self.call_host(pid, call, host_call);
             }
             DriverCommand::Submit(call, op) => self.submit(pid, call, op),

@@ -126,8 +126,8 @@ impl GroupProgress {
     }
 
     /// Returns how long a replica has lacked a client's write at ledger time `now`; `None` if the
-    /// replica or the primary has not reported. The result can be too low by about the interval
-    /// between routine reports (1.25 s by default).
+    /// replica or the primary has not reported. The result can be too low by about the intervals
+    /// between routine reads and reports: by default 2 s in `sync` mode, and otherwise 1.25 s.
     pub fn lag(&self, group: &GroupRow, node: &str, now: LedgerTime) -> Option<Duration> {
         self.history.last()?;
         let shared = match self.epochs.compare(node, self.position(node)?) {
@@ -138,9 +138,11 @@ impl GroupProgress {
         // Until its next report is overdue, the replica has probably advanced.
         let reported_at = self.replicas.get(node)?.reported_at;
         let next_report =
-            reported_at + group.settings.routine_interval() + group.settings.report_interval();
+            reported_at + group.settings.routine_interval() + group.settings.read_interval();
         let until = if now < next_report { reported_at } else { now };
-        Some(since.map_or(Duration::ZERO, |since| until - since))
+        // The position may have been read well before it was reported.
+        let age = group.settings.read_interval() - group.settings.report_interval();
+        Some(since.map_or(Duration::ZERO, |since| (until - since).saturating_sub(age)))
     }
 
     /// Returns the primary's [`PositionReport::slow_writes`].

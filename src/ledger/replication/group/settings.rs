@@ -305,11 +305,23 @@ impl GroupSettings {
         }
     }
 
-    /// Returns the *reporting interval*, at which a replica reads its position: 250 ms
-    /// by default.
+    /// Returns the *reporting interval*, at which a primary measures its replicas' lag: 250 ms by
+    /// default.
     pub(crate) fn report_interval(&self) -> Duration {
         let reports_per_limit = if self.mode == ReplicationMode::Sync { 4 } else { 20 };
         self.lag_limit / reports_per_limit
+    }
+
+    /// Returns the interval at which a replica reads its position if nobody awaits that. Only the
+    /// loss bound of an `async` group depends on it.
+    pub(crate) fn read_interval(&self) -> Duration {
+        match self.mode {
+            // A hung callback is noticed at most a second later than at the reporting interval.
+            ReplicationMode::Sync => {
+                self.lag_limit.min(self.report_interval() + Duration::from_secs(1))
+            }
+            ReplicationMode::Async => self.report_interval(),
+        }
     }
 
     /// Returns the mean interval between *routine* reports, for which nothing is waiting: 1.25 s by

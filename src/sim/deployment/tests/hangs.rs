@@ -82,13 +82,18 @@ impl Deployment {
 
 /// Checks that the primary is replaced after `failure_timeout` and within `limit`, or never.
 fn check(seed: u64, load: &[Requests], limit: Option<Duration>) {
+    check_beside(FOREVER, seed, load, limit);
+}
+
+/// Like [`check`], if the first request takes `time`.
+fn check_beside(time: Duration, seed: u64, load: &[Requests], limit: Option<Duration>) {
     let load = load.to_vec();
     run(seed, async move |deployment| {
         let process = deployment.machine("a").process().unwrap();
         *lock(&process.server.get().unwrap().database.has_clients) = false;
         sleep(SECOND + deployment.up_to(SECOND)).await;
         let start = Instant::now();
-        deployment.start_request(FOREVER, Ending::Drop);
+        deployment.start_request(time, Ending::Observe);
         let clients = futures_util::future::join_all(load.iter().map(|l| deployment.send(*l)));
         let failover = async {
             while start.elapsed() < OBSERVED {
@@ -149,6 +154,12 @@ fn long_request_is_a_warning_and_requests_that_give_up_beside_it_are_a_fault() {
     check(SYNC, &[], None);
     let requests = Requests(Arrival::Every(SECOND), ms(500), Ending::Drop);
     check(ASYNC, &[requests, READS], Some(16 * SECOND));
+}
+
+#[test]
+fn long_request_that_follows_another_among_reads_is_no_fault() {
+    let second = Requests(Arrival::Once(5 * SECOND), FOREVER, Ending::Observe);
+    check_beside(6 * SECOND + SECOND / 2, SYNC, &[second, READS], None);
 }
 
 #[test]

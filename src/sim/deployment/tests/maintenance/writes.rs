@@ -251,7 +251,7 @@ fn grace_periods_hide_no_unfinished_permit() {
             let finds_two = || {
                 (0..12).any(|_| {
                     gate.write_times(std::iter::empty());
-                    let has_two = gate.second_oldest_permit() >= SECOND;
+                    let has_two = gate.second_oldest_permit(SECOND) >= SECOND;
                     drop(gate.grace(SECOND / 100));
                     thread::sleep(SECOND / 4);
                     has_two
