@@ -151,9 +151,10 @@ class Host : public tenure::ReplicaHost {
 
   void write(const tenure::Replica& replica) {
     const uint64_t began_ns = now_ns();
-    if (stuck_write_ || primary_has(Fault::UnreachablePort)) return reject();
+    if (primary_has(Fault::UnreachablePort)) return reject();
     tenure::Permit permit = replica.gate().enter();
-    if (!permit) return reject();
+    // Behind a stuck write, a request gives up with its permit.
+    if (!permit || stuck_write_) return reject();
     if (primary_has(Fault::HungDisk)) {
       stuck_write_.emplace(std::move(permit));
       return reject();
