@@ -156,7 +156,7 @@ SUITES = {
         "costs": groups("fleet.py", "costs", servers=("faults",)),
         "zones": groups("fleet.py", "zones", os.environ.get("FLEET_SIZES", "10,100,1000")),
         **{mode: scale(mode) for mode in ("replicas", "shards", "servers", "scrape")},
-        "live": scale("live", os.environ.get("LIVE_SIZES", "750,2000,5000,10000")),
+        "live": scale("live", os.environ.get("LIVE_SIZES", "2000,3000,4000,5000")),
     },
     "membership": {
         "all": Benchmark(

@@ -249,8 +249,12 @@ class LiveFleet:
         self.evacuated, self.killed, self.frozen = (layout[4 * z % len(layout)] for z in ZONES)
         for servers in layout:
             self.start(servers)
+        started = time.monotonic()
         fleet.create_groups()
         fleet.wait_healthy()
+        report(f"{self.name}, creation, duration", "s", time.monotonic() - started)
+        failovers = sum(group.promotions - 1 for group in fleet.groups)
+        report(f"{self.name}, creation, failovers", "count", failovers, "aim", 0)
 
     def start(self, servers: Servers) -> None:
         # A member polls every server whose exit it could prove.
@@ -332,9 +336,9 @@ def one_per_process(servers: int) -> list[Servers]:
 def measure_replicas() -> None:
     size = int(os.environ.get("FLEET_GROUPS", "1000"))
     with live_fleet("replica", size, one_per_process(12), f"{size:,} groups on 12 servers") as live:
-        live.measure_usage("idle", 0, aim=0.25)
-        live.measure_usage("busy", BUSY_NS)
-        live.measure_kill(aim=1.0)
+        live.measure_usage("idle", 0, aim=0.2)
+        live.measure_usage("busy", BUSY_NS, aim=0.3)
+        live.measure_kill(aim=0.6)
         live.measure_freeze(aim=DEFAULT_TTL_MS / 1000 + 1.0)
         live.measure_evacuation(pause_aim=0.3, duration_aim=None)
 
@@ -365,6 +369,7 @@ def measure_live(sizes: list[int]) -> None:
         try:
             with live_fleet("replica", size, one_per_process(servers), name) as live:
                 live.measure_usage("idle", 0)
+                live.measure_usage("busy", BUSY_NS)
                 live.measure_kill(aim=1.0)
         except (TimeoutError, tenure.UnavailableError) as error:
             print(f"fleet: {name} did not run on this machine: {error}", file=sys.stderr)
