@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::failsafe::armed_group;
 use super::host::CallbackFault;
+use super::liveness::PermanentFault;
 use super::process::Process;
 use super::scenario::{FOREVER, SECOND, one_group};
 use crate::base::LocalTime;
@@ -85,5 +86,17 @@ fn brief_loss_of_links_is_no_fault_however_rarely_the_primary_steps() {
             }
             c.assert_stable(2 * SECOND);
         }
+    }
+}
+
+#[test]
+fn unreachable_primary_keeps_its_only_candidate_between_two_reads() {
+    for offset_us in offsets() {
+        let mut c = one_group(2, Sync);
+        c.host_params.reports_link = true;
+        c.run_for(SECOND + offset_us);
+        c.write_to(0, 1);
+        c.apply_fault(0, PermanentFault::Unreachable);
+        c.run_until("a successor", 12 * SECOND, |c| c.primary_of("g1") == Some(1));
     }
 }

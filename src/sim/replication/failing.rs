@@ -44,8 +44,6 @@ fn silent_fault_costs_half_a_second_beyond_its_timeout() {
         c.start_writers(50_000);
         c.run_for(SECOND);
         c.apply_fault(0, fault);
-        // Unlike a real host, this one would notice only in its next `position` callback.
-        (1..3).for_each(|machine| c.check_link(c.pid(machine).unwrap(), "g1"));
         let failed_us = c.now_us;
         c.await_promotion();
         assert!(

@@ -17,6 +17,7 @@ use crate::replication::{CallId, CallResult, HostCall, Upstream};
 /// Name under which a server stores data that belongs to no group.
 pub const OWN_DATA: &str = "own";
 const MESSAGE_DELAY_MAX_US: u64 = 600;
+const LINK_CHECK_INTERVAL_US: u64 = 250_000;
 
 /// The last client write to each shard; 0 if the shard has no data.
 pub type ShardData = [EntryId; SHARDS as usize];
@@ -74,6 +75,8 @@ pub struct HostGroup {
     pub rolls_back: bool,
     /// True once a replica has read the end of its stream, or was refused one.
     pub is_link_closed: bool,
+    /// True while a timer checks a replica's link.
+    pub is_watching_link: bool,
 }
 
 impl HostGroup {
@@ -330,11 +333,31 @@ impl Cluster {
         // for retransmissions.
         self.replicate(pid, group);
         self.check_link(pid, group);
+        self.watch_link(pid, group);
         self.position(pid.machine, group)
     }
 
+    /// Keeps checking a replica's link. A host cannot rely on the rate of `position` for that.
+    fn watch_link(&mut self, pid: Pid, group: &str) {
+        if !self.host_params.reports_link
+            || !matches!(self.role(pid, group), HostRole::Replica(_))
+            || std::mem::replace(&mut self.host(pid, group).is_watching_link, true)
+        {
+            return;
+        }
+        let group = group.to_owned();
+        self.schedule_on(pid, LINK_CHECK_INTERVAL_US, move |c| {
+            c.host(pid, &group).is_watching_link = false;
+            if matches!(c.role(pid, &group), HostRole::Replica(_)) {
+                c.check_link(pid, &group);
+                c.watch_link(pid, &group);
+                c.poll(pid);
+            }
+        });
+    }
+
     /// Writes a keep-alive record or reports the link, if the host does that.
-    pub fn check_link(&mut self, pid: Pid, group: &str) {
+    fn check_link(&mut self, pid: Pid, group: &str) {
         match self.role(pid, group) {
             HostRole::Primary(_) if self.host_params.writes_keep_alives => {
                 let idle_us =
