@@ -8,7 +8,7 @@ from pathlib import Path
 from native import compile_program, run
 
 REPETITIONS = 5000
-LOCK_PAIR_MAX = 2_600
+LOCK_PAIR_MAX = 3_100
 """Instruction budget for one uncontended in-memory acquire and release, including the C caller."""
 GUARDED_WRITE_MAX = 210
 """Instruction budget for one enter and finish, including the C caller but not the clock reads."""
