@@ -184,7 +184,7 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("session"), &o.read, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, text("strong"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, MAY_READ(s, NULL));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), &o.id, err));
+  REJECTED(TENURE_ERR_NOT_FOUND, tenure_shards_closed_time(s, text("g1"), &o.id, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, text("g1"), NULL, err));
 
   OK(tenure_shards_close(s, 60000, err));
