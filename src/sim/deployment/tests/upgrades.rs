@@ -86,6 +86,11 @@ fn preference_behind_a_level_applies_once_the_upgrade_is_finished() {
                 RoutingSnapshot::read(node, &node.0.context.engine).unwrap().table.settings.level
             };
             assert_eq!(deployment.call(OPERATOR, read).await, deployment.level());
+            // The preference decides only between equal logs.
+            let primary = deployment.machine("a").process().unwrap();
+            *lock(&primary.server.get().unwrap().database.has_clients) = false;
+            drop(primary);
+            sleep(2 * SECOND).await;
             deployment.inject(faults::KILL, "a");
             sleep(3 * SECOND).await;
             assert_eq!(deployment.primaries(), [winner]);
