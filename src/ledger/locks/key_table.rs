@@ -102,7 +102,7 @@ impl KeyTable {
         if self.unpartitioned.len() < SPLIT_AT {
             return;
         }
-        self.partitions = Some(Box::new(std::array::from_fn(|_| HashTable::new())));
+        self.partitions = Some(super::slab::boxed_array());
         for entry in std::mem::take(&mut self.unpartitioned) {
             let hash = hash_of(&entry);
             self.for_hash_mut(hash).insert_unique(hash, entry, &hash_of);

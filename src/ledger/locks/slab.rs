@@ -24,6 +24,12 @@ pub(crate) trait SlabItem: Default {
 /// Number of slots in each chunk of a slab.
 const CHUNK: usize = 128;
 
+/// Builds an array on the heap. `Box::new` would build it on the stack, which may be a host's.
+pub(super) fn boxed_array<T: Default, const N: usize>() -> Box<[T; N]> {
+    let items: Box<[T]> = std::iter::repeat_with(T::default).take(N).collect();
+    items.try_into().unwrap_or_else(|_| unreachable!("the slice has N items"))
+}
+
 /// A slab allocator with stable indexes.
 ///
 /// Freed slots are reused in LIFO order, because they are likely to be in the CPU cache. The slab
@@ -54,7 +60,7 @@ impl<T: SlabItem> Slab<T> {
     #[cold]
     fn grow(&mut self) -> u32 {
         if self.len as usize == self.chunks.len() * CHUNK {
-            self.chunks.push(Box::new(std::array::from_fn(|_| T::default())));
+            self.chunks.push(boxed_array());
         }
         self.len += 1;
         self.len - 1
