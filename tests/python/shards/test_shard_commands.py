@@ -52,7 +52,7 @@ def test_shards_command_lists_groups(db, run):
     assert sorted(node["name"] for node in found["nodes"]) == ["s1", "s2", "s3", "s4"]
     assert (found["migrations"], found["explain"]) == ([], [])
     assert run("shard", "explain").stdout == "nothing is pending\n"
-    assert run("shard", "explain", "g9").returncode == 64
+    assert run("shard", "explain", "g9").returncode == 1
 
 
 def test_shards_are_migrated(db, run):
@@ -81,7 +81,7 @@ def test_switchover_changes_the_primary_of_a_group(db, run):
     assert back.stdout.startswith(f"{first} is the primary of g1, epoch "), back.stderr
     assert int(back.stdout.split()[-1]) > value["epoch"]
     unknown_node = run("group", "switchover", "g1", "--to", "s9")
-    assert unknown_node.returncode == 64
+    assert unknown_node.returncode == 1
     assert " is not in the group" in unknown_node.stderr
 
 
