@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::OrchestratorCore;
+use super::phase::RETRY_NS;
 use super::run_lock::RunLockGuard;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::Condvar;
@@ -76,8 +77,8 @@ fn safe_lease_ns(lease_ms: u32) -> u64 {
     lease - lease / 50 - (200 * NS_PER_MS).min(lease / 4)
 }
 
-/// State of the request that an attempt cannot continue without: first the renewal that confirms
-/// it, and finally its outcome. A late response is no reason to repeat it.
+/// State of a request that an attempt cannot continue without: the renewal that confirms it, the
+/// result of a task, or its outcome. A late response is no reason to repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestState {
     Unsent,
@@ -87,6 +88,18 @@ pub(super) enum RequestState {
         /// When to repeat it, in BOOTTIME ns.
         retry_ns: u64,
     },
+}
+
+impl RequestState {
+    /// Returns the time until the request needs attention, in ns, or `None` if it must be sent now.
+    pub(super) fn wait_ns(self, now_ns: u64) -> Option<u64> {
+        match self {
+            // The response wakes the thread, but an orchestrator in manual mode has none.
+            RequestState::InFlight => Some(RETRY_NS),
+            RequestState::Failed { retry_ns } if retry_ns > now_ns => Some(retry_ns - now_ns),
+            RequestState::Unsent | RequestState::Failed { .. } => None,
+        }
+    }
 }
 
 /// State of an attempt that is shared between its handlers and the orchestrator's threads.
@@ -115,6 +128,11 @@ pub(super) struct RunAttempt {
     acked: Mutex<Moment>,
     /// Send time of the latest renewal, acknowledged or not, in BOOTTIME ns.
     pub(super) sent_ns: AtomicU64,
+    /// When the next renewal is due, in BOOTTIME ns.
+    pub(super) renewal_due_ns: AtomicU64,
+    /// Whether the latest response for this attempt was an error, which has then been logged.
+    pub(super) is_failing: AtomicBool,
+    /// The confirmation at first, and finally the outcome.
     pub(super) request: Mutex<RequestState>,
     /// See [`TaskContext::is_out_of_time`], in BOOTTIME ns.
     out_of_time_ns: AtomicU64,
@@ -149,6 +167,8 @@ impl RunAttempt {
             is_finished: AtomicBool::new(false),
             acked: Mutex::default(),
             sent_ns: AtomicU64::new(0),
+            renewal_due_ns: AtomicU64::new(0),
+            is_failing: AtomicBool::new(false),
             request: Mutex::new(RequestState::Unsent),
             out_of_time_ns: AtomicU64::new(u64::MAX),
             stop_signal: Default::default(),
@@ -191,8 +211,13 @@ impl RunAttempt {
     /// Starts the local lease from the first acknowledged renewal.
     pub(super) fn confirm(&self, sent: Moment) {
         self.renewed(sent);
-        self.sent_ns.store(sent.boottime_ns, SeqCst);
+        self.note_renewal_sent(sent);
         self.started.get_or_init(|| sent);
+    }
+
+    pub(super) fn note_renewal_sent(&self, sent: Moment) {
+        self.sent_ns.store(sent.boottime_ns, SeqCst);
+        self.renewal_due_ns.store(sent.boottime_ns + self.renewal_period_ns(), SeqCst);
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -205,6 +230,7 @@ impl RunAttempt {
     }
 
     pub(super) fn renewed(&self, sent: Moment) {
+        self.is_failing.store(false, SeqCst);
         let mut acked = self.acked.lock().unwrap_or_else(PoisonError::into_inner);
         // Never move backward if acknowledgements arrive out of order.
         if sent.boottime_ns > acked.boottime_ns {

@@ -464,10 +464,6 @@ impl OrchestratorCore {
         OrchOp::parse_response(self.engine().execute_op(session, op)?)
     }
 
-    fn submit(&self, op: OrchOp) {
-        self.engine().submit_op(SessionId(0), op, Box::new(|_| {}));
-    }
-
     /// Submits an operation on behalf of `session` (0 for none). `done` receives the response once,
     /// on any thread, possibly before this call returns. `done` is not called if the orchestrator
     /// has been dropped by then.

@@ -5,8 +5,9 @@
 //!     -> Reporting
 //! ```
 //!
-//! An attempt skips the phases that it does not need. An attempt that loses its lease is dropped
-//! without reporting an outcome.
+//! An attempt skips the phases that it does not need. Its results are sent until the ledger
+//! answers, even after the lease has ended on this node's clock: the ledger clock stalls without a
+//! leader, so the attempt may still be current.
 
 use std::sync::Arc;
 
@@ -50,11 +51,13 @@ pub(super) enum RunPhase {
         /// Start of the grace period, the time that handlers get to stop, in BOOTTIME ns.
         since_ns: u64,
     },
+    /// The lease is lost, and the handlers have outlasted the grace period. They may yet succeed.
+    Abandoned,
     /// The attempt has finished, and its run lock is being released.
     ReleasingLock { end: RunOutcome },
     /// The outcome is being written to the ledger.
     Reporting { end: RunOutcome },
-    /// Terminal state.
+    /// There is no outcome to report.
     #[default]
     Finished,
 }
@@ -93,6 +96,9 @@ pub(super) struct PhaseInputs<'a> {
     /// Set once the ledger has acknowledged the first renewal.
     pub(super) confirmed: bool,
     pub(super) request: RequestState,
+    /// Whether the ledger has yet to answer the result of a task. No other task starts meanwhile,
+    /// and the outcome is not sent, or the next attempt could find their effects without it.
+    pub(super) has_unrecorded_task: bool,
     /// Whether the host has registered preconditions.
     pub(super) has_preconditions: bool,
     /// Lock service for run locks, if configured.
@@ -126,10 +132,8 @@ pub(super) enum RunAction {
         /// Whether this is a retransmission.
         is_retry: bool,
     },
-    /// Remove an attempt that the ledger has revoked before it was accepted.
+    /// Remove the attempt.
     Discard,
-    /// Remove the attempt. If no handler has started, hand the run back.
-    Retire,
 }
 
 impl RunPhase {
@@ -142,7 +146,10 @@ impl RunPhase {
     pub(super) fn is_finished(&self) -> bool {
         matches!(
             self,
-            RunPhase::ReleasingLock { .. } | RunPhase::Reporting { .. } | RunPhase::Finished
+            RunPhase::Abandoned
+                | RunPhase::ReleasingLock { .. }
+                | RunPhase::Reporting { .. }
+                | RunPhase::Finished
         )
     }
 
@@ -168,11 +175,15 @@ impl RunPhase {
                 }
                 after_preconditions(inputs)
             }
-            RunPhase::Confirming if stop == Stop::Lost => (RunPhase::Finished, RunAction::Discard),
+            RunPhase::Confirming if stop == Stop::Lost => match inputs.request {
+                RequestState::Unsent => (RunPhase::Finished, RunAction::Discard),
+                // The ledger may have recorded the run as accepted.
+                _ => (RunPhase::Reporting { end: hand_back(stop) }, RunAction::Continue),
+            },
             RunPhase::Confirming
                 if stop == Stop::Closing && inputs.request == RequestState::Unsent =>
             {
-                (RunPhase::Finished, RunAction::Retire)
+                (RunPhase::Reporting { end: hand_back(stop) }, RunAction::Continue)
             }
             RunPhase::Confirming => {
                 (RunPhase::Confirming, send_if_due(&inputs, RunAction::Confirm))
@@ -204,7 +215,9 @@ impl RunPhase {
             RunPhase::Running { lock } if stop != Stop::No => stopping(lock, now_ns, inputs),
             RunPhase::Running { lock } => match inputs.progress {
                 RunProgress::Finished(end) => finish_attempt(end, lock, stop),
-                RunProgress::Unfinished { ready, next_ns } if ready.is_empty() => {
+                RunProgress::Unfinished { ready, next_ns }
+                    if ready.is_empty() || inputs.has_unrecorded_task =>
+                {
                     (RunPhase::Running { lock }, RunAction::Wait(next_ns))
                 }
                 RunProgress::Unfinished { ready: tasks, next_ns } => {
@@ -212,6 +225,10 @@ impl RunPhase {
                 }
             },
             RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, inputs),
+            RunPhase::Abandoned => match inputs.progress {
+                RunProgress::Finished(end) => finish_attempt(end, None, stop),
+                RunProgress::Unfinished { .. } => (RunPhase::Abandoned, RunAction::Wait(u64::MAX)),
+            },
             // Report the outcome even if the release failed: the lock will expire.
             RunPhase::ReleasingLock { end } if result.is_some() => {
                 (RunPhase::Reporting { end }, RunAction::Continue)
@@ -220,29 +237,34 @@ impl RunPhase {
                 RunPhase::ReleasingLock { end },
                 RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
             ),
-            RunPhase::Reporting { .. } if stop == Stop::Lost => {
-                (RunPhase::Finished, RunAction::Retire)
+            phase @ (RunPhase::Reporting { .. } | RunPhase::Finished)
+                if inputs.has_unrecorded_task =>
+            {
+                (phase, RunAction::Wait(RETRY_NS))
             }
             RunPhase::Reporting { end } => {
                 let is_retry = inputs.request != RequestState::Unsent;
                 let report = RunAction::Report { end: end.clone(), is_retry };
                 (RunPhase::Reporting { end }, send_if_due(&inputs, report))
             }
-            RunPhase::Finished => (RunPhase::Finished, RunAction::Retire),
+            RunPhase::Finished => (RunPhase::Finished, RunAction::Discard),
         }
     }
 }
 
 /// Returns `send`, unless the request is in flight or has only just failed.
 fn send_if_due(inputs: &PhaseInputs<'_>, send: RunAction) -> RunAction {
-    match inputs.request {
-        // The response wakes the thread, but an orchestrator in manual mode has none.
-        RequestState::InFlight => RunAction::Wait(RETRY_NS),
-        RequestState::Failed { retry_ns } if retry_ns > inputs.now_ns => {
-            RunAction::Wait(retry_ns - inputs.now_ns)
-        }
-        RequestState::Unsent | RequestState::Failed { .. } => send,
-    }
+    inputs.request.wait_ns(inputs.now_ns).map_or(send, RunAction::Wait)
+}
+
+/// Returns the outcome of an attempt that stops before any handler has started. The run goes to
+/// another worker, and does not count as lost.
+pub(super) fn hand_back(stop: Stop) -> RunOutcome {
+    let message = match stop {
+        Stop::Closing => "the worker is leaving",
+        _ => "the lease expired before a handler started",
+    };
+    RunOutcome { end: AttemptOutcome::Postponed { retry_ms: 0 }, message: message.to_owned() }
 }
 
 /// Transition after the preconditions pass: acquires the run lock if one is required.
@@ -287,7 +309,7 @@ fn stopping(
     );
     let message = format!("did not stop within the grace period ({reason})");
     let phase = match inputs.stop {
-        Stop::Lost => RunPhase::Finished,
+        Stop::Lost => RunPhase::Abandoned,
         _ => {
             let end = RunOutcome { end: AttemptOutcome::Stuck, message };
             RunPhase::Reporting { end }
@@ -302,17 +324,21 @@ pub(super) fn grace_ns(schedule: &Schedule, stop: Stop) -> u64 {
 }
 
 /// Transition for a finished attempt. The run lock is released before the outcome is reported. A
-/// lost attempt reports nothing. It drops its lock guard, which releases the lock in the
-/// background.
+/// lost attempt only drops its lock guard, which releases the lock in the background.
 fn finish_attempt(
     end: RunOutcome,
     lock: Option<RunLockGuard>,
     stop: Stop,
 ) -> (RunPhase, RunAction) {
     match lock {
-        _ if stop == Stop::Lost => (RunPhase::Finished, RunAction::Retire),
-        Some(lock) => (RunPhase::ReleasingLock { end }, RunAction::ReleaseLock(lock)),
-        None => (RunPhase::Reporting { end }, RunAction::Continue),
+        // The handler was told to fail. The ledger retries the run when the lease expires.
+        _ if stop == Stop::Lost && end.end == AttemptOutcome::Failed => {
+            (RunPhase::Finished, RunAction::Continue)
+        }
+        Some(lock) if stop != Stop::Lost => {
+            (RunPhase::ReleasingLock { end }, RunAction::ReleaseLock(lock))
+        }
+        _ => (RunPhase::Reporting { end }, RunAction::Continue),
     }
 }
 
@@ -374,6 +400,7 @@ mod tests {
         stop: Stop,
         confirmed: bool,
         request: RequestState,
+        has_unrecorded_task: bool,
         has_preconditions: bool,
         locks: Arc<RunLockService>,
         released: Receiver<u64>,
@@ -393,6 +420,7 @@ mod tests {
                 stop: Stop::No,
                 confirmed: true,
                 request: RequestState::Unsent,
+                has_unrecorded_task: false,
                 has_preconditions: true,
                 locks: Arc::new(locks),
                 released,
@@ -415,6 +443,7 @@ mod tests {
                 lease_remaining_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
                 confirmed: self.confirmed,
                 request: self.request,
+                has_unrecorded_task: self.has_unrecorded_task,
                 has_preconditions: self.has_preconditions,
                 locks: Some(&self.locks),
                 result,
@@ -488,9 +517,20 @@ mod tests {
             panic!("the outcome was not resent");
         };
         assert_eq!(sent, end(AttemptOutcome::Succeeded));
-        // Another attempt may own the run by now.
         harness.stop = Stop::Lost;
-        assert!(matches!(harness.poll(), RunAction::Retire));
+        assert!(matches!(harness.poll(), RunAction::Report { .. }));
+    }
+
+    #[test]
+    fn nothing_overtakes_the_result_of_a_task() {
+        let reporting = RunPhase::Reporting { end: end(AttemptOutcome::Interrupted) };
+        for phase in [RunPhase::Running { lock: None }, reporting, RunPhase::Finished] {
+            let mut harness = PhaseHarness::from(phase);
+            harness.has_unrecorded_task = true;
+            assert!(matches!(harness.step(None, unfinished_with(&[1])), RunAction::Wait(_)));
+            harness.has_unrecorded_task = false;
+            assert!(!matches!(harness.step(None, unfinished_with(&[1])), RunAction::Wait(_)));
+        }
     }
 
     #[test]
@@ -518,7 +558,7 @@ mod tests {
         assert!(matches!(harness.poll(), RunAction::Wait(NS_PER_MS)));
         let acquired = HostResult::LockAcquired(harness.lock());
         assert!(matches!(harness.deliver(acquired), RunAction::Continue));
-        assert!(matches!(harness.step(None, finished(AttemptOutcome::Failed)), RunAction::Retire));
+        harness.step(None, finished(AttemptOutcome::Failed));
         assert!(matches!(harness.phase, RunPhase::Finished) && harness.is_released());
     }
 

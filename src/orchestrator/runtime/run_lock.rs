@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::context::RunAttempt;
 use super::phase::{HostResult, RunOutcome};
 use super::{Orchestrator, OrchestratorCore};
-use crate::base::clock::holder_ttl;
+use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status, Token};
@@ -45,6 +45,16 @@ pub(super) struct RunLockService {
     workers: Arc<WorkerPool>,
     keys: Mutex<HashMap<String, Arc<Mutex<()>>>>,
     held: Mutex<HashSet<String>>,
+    /// The releases that have failed, each with the time of its next try, in BOOTTIME ns.
+    unreleased: Mutex<Vec<(u64, Release)>>,
+}
+
+/// The grant of a run that has ended.
+struct Release {
+    key: String,
+    token: u64,
+    /// When the grant expires by itself, in BOOTTIME ns.
+    expires_ns: u64,
 }
 
 pub(super) enum RunLockOutcome {
@@ -71,6 +81,7 @@ impl RunLockService {
             workers,
             keys: Mutex::default(),
             held: Mutex::default(),
+            unreleased: Mutex::default(),
         })
     }
 
@@ -124,7 +135,8 @@ impl RunLockService {
         }
     }
 
-    fn release(&self, key: &str, token: u64, state: GuardState) {
+    fn release(&self, release: Release, state: GuardState) {
+        let key = release.key.as_str();
         let key_mutex = self.key_mutex(key);
         let _guard = lock(&key_mutex);
         if state == GuardState::Held {
@@ -133,15 +145,59 @@ impl RunLockService {
             // A later run holds the lock. A service without tokens would release that run's lock.
             return;
         }
-        let release = || self.service.release(key.as_bytes(), token, CALL_TIMEOUT);
-        match catch_unwind(AssertUnwindSafe(release)) {
+        let call = || self.service.release(key.as_bytes(), release.token, CALL_TIMEOUT);
+        match catch_unwind(AssertUnwindSafe(call)) {
             Ok(Ok(true)) => {}
             Ok(Ok(false)) => tracing::debug!(key, "the run lock expired before the run finished"),
+            // Only a token or a current read shows that the lock is still this run's.
+            Ok(Err(error)) if self.caps.fencing || self.caps.linearizable_reads => {
+                tracing::warn!(key, %error, "cannot release the run lock; retrying");
+                lock(&self.unreleased).push((0, release));
+            }
             Ok(Err(error)) => {
                 tracing::warn!(key, %error, "cannot release the run lock; it will expire")
             }
             Err(_) => tracing::error!(key, "the lock service panicked"),
         }
+    }
+
+    /// Repeats the releases that have failed, in the background unless `manual` is set. A lock that
+    /// cannot be renewed would otherwise block its schedule for up to a day. Returns the time until
+    /// the next call is due, in ns.
+    pub(super) fn retry_releases(self: &Arc<Self>, now_ns: u64, manual: bool) -> u64 {
+        let due =
+            Vec::from_iter(lock(&self.unreleased).extract_if(.., |(due_ns, _)| *due_ns <= now_ns));
+        for (_, release) in due.into_iter().filter(|(_, release)| now_ns < release.expires_ns) {
+            let locks = self.clone();
+            let retry = move || {
+                if locks.release_again(&release).is_err() {
+                    let due_ns = now_ns + u64::from(RETRY_MS) * NS_PER_MS;
+                    lock(&locks.unreleased).push((due_ns, release));
+                }
+            };
+            if manual {
+                retry();
+            } else if let Err(error) = self.workers.submit(Box::new(retry)) {
+                tracing::warn!(%error, "cannot release a run lock; it will expire");
+            }
+        }
+        let first_ns = lock(&self.unreleased).iter().map(|(due_ns, _)| *due_ns).min();
+        first_ns.map_or(u64::MAX, |due_ns| due_ns.saturating_sub(now_ns))
+    }
+
+    fn release_again(&self, Release { key, token, .. }: &Release) -> Result<()> {
+        let key_mutex = self.key_mutex(key);
+        let _guard = lock(&key_mutex);
+        // The failed call may have freed the lock, and a service without tokens would now release
+        // that of the next holder.
+        if !self.caps.fencing {
+            let (holder, own) =
+                (self.service.holder(key.as_bytes(), CALL_TIMEOUT)?, self.service.node_id()?);
+            if lock(&self.held).contains(key) || holder.is_none_or(|holder| holder.node != own) {
+                return Ok(());
+            }
+        }
+        self.service.release(key.as_bytes(), *token, CALL_TIMEOUT).map(drop)
     }
 }
 
@@ -230,8 +286,13 @@ impl RunLockGuard {
         attempt.abandoned_lock.get_or_init(|| self);
     }
 
+    fn to_release(&self) -> Release {
+        let expires_ns = self.renewed_ns.saturating_add(self.ttl_ns);
+        Release { key: self.key.clone(), token: self.token, expires_ns }
+    }
+
     fn release(mut self) {
-        self.locks.release(&self.key, self.token, self.state);
+        self.locks.release(self.to_release(), self.state);
         self.state = GuardState::Released;
     }
 }
@@ -241,9 +302,8 @@ impl Drop for RunLockGuard {
         if self.state == GuardState::Released {
             return;
         }
-        let (locks, key, token, state) =
-            (self.locks.clone(), self.key.clone(), self.token, self.state);
-        let release = move || locks.release(&key, token, state);
+        let (locks, grant, state) = (self.locks.clone(), self.to_release(), self.state);
+        let release = move || locks.release(grant, state);
         if let Err(error) = self.locks.workers.submit(Box::new(release)) {
             tracing::warn!(key = self.key, %error, "cannot release the run lock; it will expire");
         }

@@ -6,7 +6,8 @@
 //! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
 //! not know when the ledger granted the lease, and what it has read may be stale. The worker
 //! therefore sends a renewal, which gives the lease a known start time, and waits for the
-//! acknowledgement before running any host code. The worker then renews every TTL / 3.
+//! acknowledgement before running any host code. The worker then renews every TTL / 3, and soon
+//! after a renewal has failed.
 //!
 //! The worker measures the lease from the time it *sent* the last acknowledged renewal, and
 //! shortens the TTL by a margin for clock drift. The ledger measures the full TTL from that
@@ -24,16 +25,15 @@ use std::time::Duration;
 use super::context::{RequestState, RunAttempt, Stop, TaskContext, TaskResult};
 use super::phase::{
     CALLBACK_TIMEOUT_NS, HostResult, PhaseInputs, RETRY_NS, RunAction, RunOutcome, RunPhase,
-    RunProgress, grace_ns,
+    RunProgress, grace_ns, hand_back,
 };
 use super::{Handler, OrchestratorCore};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Clock, CollectTree, Error, Moment, SessionId, Token};
+use crate::base::{Clock, CollectTree, Error, Moment, SessionId, Status, Token};
 use crate::ledger::schedules::{
     self, AssignedAttempt, AttemptOutcome, OrchOp, OrchOutcome, Run, TaskRecord, WindowClosePolicy,
 };
-use crate::ledger::{ComponentOutcome, Outcome};
 use crate::orchestrator::planner::dag::{
     DagDecision, TaskStage, advance, backoff_ms, should_retry,
 };
@@ -46,6 +46,8 @@ struct TaskProgress {
     /// Start of the current try, in BOOTTIME ns.
     started_ns: u64,
     checkpoint: Vec<u8>,
+    /// Set from the end of the task until the ledger has answered its result.
+    result_request: Option<RequestState>,
 }
 
 pub(super) struct AttemptState {
@@ -137,9 +139,8 @@ impl AttemptState {
     fn outcome(&self, stop: Stop, ok: bool) -> RunOutcome {
         let end = match stop {
             _ if ok => AttemptOutcome::Succeeded,
-            // No task has started, so requeue the run for another node.
-            Stop::Closing if self.tasks.iter().all(|task| task.tries == 0) => {
-                AttemptOutcome::Postponed { retry_ms: 0 }
+            Stop::Closing | Stop::Lost if self.tasks.iter().all(|task| task.tries == 0) => {
+                return hand_back(stop);
             }
             Stop::Closing => AttemptOutcome::Interrupted,
             Stop::Cancelled => AttemptOutcome::Cancelled,
@@ -171,15 +172,17 @@ impl OrchestratorCore {
         let keys: Vec<(u64, u64)> = lock(&self.runs).keys().copied().collect();
         let mut next = read_ns;
         for key in keys {
+            next = next.min(self.send_task_results(key, now));
             next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
         }
-        next.min(self.renew_run_locks(now))
+        next.min(self.maintain_run_locks(now))
     }
 
-    /// Renews the run locks, and stops the attempts that have lost theirs. Returns the time until
-    /// the next call is due, in ns.
-    fn renew_run_locks(&self, now: Moment) -> u64 {
-        let mut next = u64::MAX;
+    /// Renews the run locks, stops the attempts that have lost theirs, and repeats the releases
+    /// that have failed. Returns the time until the next call is due, in ns.
+    fn maintain_run_locks(&self, now: Moment) -> u64 {
+        let locks = lock(&self.locks).clone();
+        let mut next = locks.map_or(u64::MAX, |l| l.retry_releases(now.boottime_ns, self.manual));
         for running in lock(&self.runs).values_mut() {
             let Some(held) = running.phase.lock_mut() else { continue };
             match held.renew_if_due(now.boottime_ns, self.manual) {
@@ -240,7 +243,7 @@ impl OrchestratorCore {
     }
 
     /// Processes the results that handlers have reported.
-    fn process_task_results(self: &Arc<Self>) {
+    fn process_task_results(&self) {
         let results = std::mem::take(&mut *lock(&self.task_results));
         for (run, token, task, result) in results {
             let now_ns = self.now().boottime_ns;
@@ -265,22 +268,49 @@ impl OrchestratorCore {
                     );
                 }
                 result => {
-                    let ok = result.is_ok();
-                    running.stages[task] = TaskStage::Finished(ok);
+                    running.stages[task] = TaskStage::Finished(result.is_ok());
                     if let Err(message) = result
                         && running.message.is_empty()
                     {
                         running.message = format!("{}: {message}", definition.tasks[task].name());
                     }
-                    let is_multi_task = definition.tasks.len() > 1;
-                    drop(runs);
                     // For a single-task run, `Finish` already carries the result.
-                    if is_multi_task {
-                        self.submit(OrchOp::FinishTask { run, token, task: task as u16, ok });
+                    if definition.tasks.len() > 1 {
+                        running.tasks[task].result_request = Some(RequestState::Unsent);
                     }
                 }
             }
         }
+    }
+
+    /// Sends the results of an attempt's tasks that the ledger lacks. Returns the time until the
+    /// next call is due, in ns.
+    fn send_task_results(self: &Arc<Self>, key: (u64, u64), now: Moment) -> u64 {
+        let (mut due, mut next) = (Vec::new(), u64::MAX);
+        if let Some(running) = lock(&self.runs).get_mut(&key) {
+            for (task, progress) in running.tasks.iter_mut().enumerate() {
+                let Some(request) = &mut progress.result_request else { continue };
+                match request.wait_ns(now.boottime_ns) {
+                    Some(wait_ns) => next = next.min(wait_ns),
+                    None => {
+                        (*request, next) = (RequestState::InFlight, next.min(RETRY_NS));
+                        due.push((task, running.stages[task] == TaskStage::Finished(true)));
+                    }
+                }
+            }
+        }
+        for (task, ok) in due {
+            let op = OrchOp::FinishTask { run: key.0, token: Token(key.1), task: task as u16, ok };
+            self.submit_with_callback(SessionId(0), op, move |core, response| {
+                if let Some(running) = lock(&core.runs).get_mut(&key) {
+                    running.tasks[task].result_request = response.err().and_then(|error| {
+                        core.retry_result(&running.attempt, "record a task's result", &error)
+                    });
+                }
+                core.wake.raise();
+            });
+        }
+        next
     }
 
     /// Advances an attempt's state machine until it has to wait. Returns the time until the next
@@ -323,26 +353,13 @@ impl OrchestratorCore {
                     return next_ns;
                 }
                 RunAction::Report { end, is_retry } => {
-                    if !is_retry {
+                    if !is_retry && attempt.has_started.load(SeqCst) {
                         lock(&self.metrics).durations.record(attempt.elapsed_ns(now) / NS_PER_MS);
                     }
                     self.report(&attempt, end);
                     return RETRY_NS;
                 }
                 RunAction::Discard => drop(lock(&self.runs).remove(&key)),
-                RunAction::Retire => {
-                    lock(&self.runs).remove(&key);
-                    // The run need not count as lost. Even after a lost lease, the ledger may still
-                    // accept this, because its clock stalls without a leader.
-                    if !attempt.has_started.load(SeqCst) {
-                        let end = AttemptOutcome::Postponed { retry_ms: 0 };
-                        let message = match attempt.stop() {
-                            Stop::Closing => "the worker is leaving",
-                            _ => "the lease expired before a handler started",
-                        };
-                        self.report(&attempt, RunOutcome { end, message: message.to_owned() });
-                    }
-                }
             }
         }
         u64::MAX
@@ -383,6 +400,7 @@ impl OrchestratorCore {
             lease_remaining_ns: attempt.remaining_ns(now),
             confirmed,
             request: *lock(&attempt.request),
+            has_unrecorded_task: running.tasks.iter().any(|task| task.result_request.is_some()),
             has_preconditions,
             locks: locks.as_ref(),
             result,
@@ -417,17 +435,42 @@ impl OrchestratorCore {
                     attempt.confirm(now);
                     *lock(&attempt.request) = RequestState::Unsent;
                 }
-                Ok(_) => attempt.signal_stop(Stop::Lost),
-                Err(error) => core.retry_later(&attempt, "confirm the run's lease", &error),
+                Ok(_) => {
+                    let _runs = lock(&core.runs);
+                    attempt.signal_stop(Stop::Lost);
+                    *lock(&attempt.request) = RequestState::Unsent;
+                }
+                Err(error) => {
+                    let retry_ns = core.retry_time(&attempt, "confirm the run's lease", &error);
+                    *lock(&attempt.request) = RequestState::Failed { retry_ns };
+                }
             }
             core.wake.raise();
         });
     }
 
-    fn retry_later(&self, attempt: &RunAttempt, action: &str, error: &Error) {
-        tracing::warn!(run = attempt.run, %error, "cannot {action}; retrying");
-        let retry_ns = self.now().boottime_ns + RETRY_NS;
-        *lock(&attempt.request) = RequestState::Failed { retry_ns };
+    /// Returns when to repeat a request that has failed, in BOOTTIME ns. An outage is logged once
+    /// for each attempt.
+    fn retry_time(&self, attempt: &RunAttempt, action: &str, error: &Error) -> u64 {
+        if !attempt.is_failing.swap(true, SeqCst) {
+            tracing::warn!(run = attempt.run, %error, "cannot {action}; retrying");
+        }
+        self.now().boottime_ns + RETRY_NS
+    }
+
+    /// Returns the state of a result that could not be recorded, or `None` to give it up. The
+    /// ledger clock runs while the ACL refuses this node, so the lease then ends there too.
+    fn retry_result(
+        &self,
+        attempt: &RunAttempt,
+        action: &str,
+        error: &Error,
+    ) -> Option<RequestState> {
+        let has_lease = attempt.is_confirmed() && attempt.stop() != Stop::Lost;
+        if error.status() == Status::Forbidden && !has_lease {
+            return None;
+        }
+        Some(RequestState::Failed { retry_ns: self.retry_time(attempt, action, error) })
     }
 
     /// Called before a handler starts.
@@ -439,7 +482,8 @@ impl OrchestratorCore {
         lock(&self.metrics).started(lag_ms as u64);
         // A run that was declined is reported as unable to start until the ledger learns of this.
         if attempt.number > 1 {
-            self.submit(attempt.renewal());
+            attempt.renewal_due_ns.store(0, SeqCst);
+            self.renewals.raise();
         }
     }
 
@@ -527,11 +571,13 @@ impl OrchestratorCore {
         *lock(&attempt.request) = RequestState::InFlight;
         let attempt = attempt.clone();
         self.submit_with_callback(SessionId(0), op, move |core, response| {
-            match response {
-                // Either the outcome was recorded, or the token is stale and a retry would fail
-                // too.
-                Ok(_) => drop(lock(&core.runs).remove(&(attempt.run, attempt.token.0))),
-                Err(error) => core.retry_later(&attempt, "record the run's outcome", &error),
+            // Any answer ends the attempt: the outcome was recorded, or the token is stale.
+            let retry = response
+                .err()
+                .and_then(|error| core.retry_result(&attempt, "record the run's outcome", &error));
+            match retry {
+                Some(state) => *lock(&attempt.request) = state,
+                None => drop(lock(&core.runs).remove(&(attempt.run, attempt.token.0))),
             }
             core.wake.raise();
         });
@@ -554,45 +600,40 @@ impl OrchestratorCore {
                 self.wake.raise();
                 continue;
             }
-            let (period, since) = (
-                attempt.renewal_period_ns(),
-                now.boottime_ns.saturating_sub(attempt.sent_ns.load(SeqCst)),
-            );
-            if since < period {
-                next = next.min(period - since);
-                continue;
+            if attempt.renewal_due_ns.load(SeqCst) <= now.boottime_ns {
+                self.renew(&attempt, now);
             }
-            next = next.min(period);
-            attempt.sent_ns.store(now.boottime_ns, SeqCst);
-            lock(&self.metrics).record_renewal(since);
-            let (weak, renewing) = (Arc::downgrade(self), attempt.clone());
-            let op = attempt.renewal();
-            let done = Box::new(move |result: crate::base::Result<Outcome>| {
-                let Some(core) = weak.upgrade() else { return };
-                match result {
-                    Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
-                        cancel,
-                        ..
-                    }))) => {
-                        // `now` precedes the send, so a slow response cannot overextend the lease.
-                        renewing.renewed(now);
-                        if cancel {
-                            renewing.signal_stop(Stop::Cancelled);
-                            core.wake.raise();
-                        }
-                    }
-                    Ok(_) => {
-                        renewing.signal_stop(Stop::Lost);
-                        core.wake.raise();
-                    }
-                    Err(error) => {
-                        tracing::warn!(run = renewing.run, %error, "cannot renew the run's lease");
-                    }
-                }
-            });
-            self.engine().submit_op(SessionId(0), op, done);
+            next = next.min(attempt.renewal_due_ns.load(SeqCst).saturating_sub(now.boottime_ns));
         }
         next
+    }
+
+    fn renew(self: &Arc<Self>, attempt: &Arc<RunAttempt>, now: Moment) {
+        let gap_ns = now.boottime_ns.saturating_sub(attempt.sent_ns.load(SeqCst));
+        lock(&self.metrics).record_renewal(gap_ns);
+        attempt.note_renewal_sent(now);
+        let attempt = attempt.clone();
+        self.submit_with_callback(SessionId(0), attempt.renewal(), move |core, response| {
+            match response {
+                Ok(OrchOutcome::Renewed { cancel, .. }) => {
+                    // `now` precedes the send, so a slow response cannot overextend the lease.
+                    attempt.renewed(now);
+                    if cancel {
+                        attempt.signal_stop(Stop::Cancelled);
+                        core.wake.raise();
+                    }
+                }
+                Ok(_) => {
+                    attempt.signal_stop(Stop::Lost);
+                    core.wake.raise();
+                }
+                Err(error) => {
+                    let retry_ns = core.retry_time(&attempt, "renew the run's lease", &error);
+                    attempt.renewal_due_ns.fetch_min(retry_ns, SeqCst);
+                    core.renewals.raise();
+                }
+            }
+        });
     }
 
     /// Signals all handlers that the orchestrator is closing, and that they have `timeout` to stop.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import queue
 import threading
 from collections import Counter
 from datetime import timedelta
@@ -11,6 +12,7 @@ import pytest
 
 import tenure
 from cluster import TIMING, free_address
+from locktable import Plain, Table
 from waiting import LIMIT, wait_until
 
 START = "2026-01-01T00:00:00+00:00"
@@ -187,3 +189,36 @@ def test_run_for_an_absent_node_stays_due():
         assert orch.run(absent)["state"] == "due"
         orch.cancel(absent)
         assert orch.run(absent)["state"] == "cancelled"
+
+
+@pytest.mark.parametrize("was_applied", [False, True])
+def test_failed_release_of_a_run_lock_is_repeated_only_for_its_own_grant(node, was_applied):
+    table, calls = Table(), queue.Queue()
+
+    class Flaky(Plain):
+        capabilities = tenure.plug.Capabilities(linearizable_reads=True)
+        has_failed = False
+
+        def release(self, key, _token, _timeout):
+            is_first, self.has_failed = not self.has_failed, True
+            if was_applied or not is_first:
+                del table.grants[key]
+            if is_first:
+                table.take(key, "peer", 10 * LIMIT)
+                raise ConnectionResetError
+            return True
+
+        def holder(self, key, timeout):
+            calls.put(key)
+            return super().holder(key, timeout)
+
+    with node.orchestrator() as orch:
+        orch.set_distributed_lock(Flaky(table, "own"))
+        orch.task("work")(print)
+        orch.schedule("s", "work", max_runtime=3000)
+        orch.run_now("s")
+        calls.get(timeout=LIMIT)
+        # A run waits for the calls before it.
+        run = orch.run_now("s")
+        state = wait_until(lambda: (found := orch.run(run)).get("ended") and found["state"])
+    assert state == ("skipped" if was_applied else "succeeded")

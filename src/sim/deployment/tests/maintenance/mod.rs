@@ -3,6 +3,7 @@
 
 mod jobs;
 mod operations;
+mod results;
 mod shop;
 mod workload;
 mod writes;
