@@ -445,10 +445,10 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         description: "Name of this node, unique in the cluster: 1 to 64 printable ASCII \
                       characters, except space and backslash. Defaults to a random name, which is \
-                      stored in the data directory if there is one. A client's default name \
-                      starts with its host name and PID. Give a worker only a name that its \
-                      successor will have too, because it remains a target of `each_node` \
-                      schedules.",
+                      stored in the data directory if there is one. A client's default name is \
+                      that in its certificate, or else starts with its host name and PID. Give a \
+                      worker only a name that its successor will have too, because it remains a \
+                      target of `each_node` schedules.",
     },
     Setting {
         name: "ops_listen",

@@ -89,7 +89,7 @@ pub use peer_certificates::ClientCertificate;
 pub use seal::{DatagramSealer, ENVELOPE};
 pub use secret::Secret;
 pub use socket::TcpOptions;
-pub use tls::{Tls, TlsFiles, TlsOwner};
+pub use tls::{Tls, TlsFiles, TlsOwner, certified_name};
 pub use transport::{Duplex, Tcp, Transport, TransportListener};
 pub(crate) use trust::EXPIRY_WARNING_S;
 pub use trust::{CertificateUsage, ChainExpiry, ChainLink, check_external_chain};

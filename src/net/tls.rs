@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use crate::base::permissions::{self, Protection};
 use crate::base::sync::lock;
-use crate::base::{Clock, Error, Result, Status};
+use crate::base::{Clock, Error, NodeId, Result, Status};
 
 use super::cert::{Certificate, Fingerprint};
 use super::hello::Party;
@@ -225,6 +225,19 @@ fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
         return Err(invalid(path, "the file contains no certificate"));
     }
     Ok(certificates)
+}
+
+/// Returns the name of the member or client that the certificate in `path` identifies. The
+/// certificate is not verified.
+///
+/// # Errors
+/// [`Status::Io`], or [`Status::Refused`] if the file holds no such certificate.
+pub fn certified_name(path: &Path) -> Result<NodeId> {
+    let identity = Certificate::parse(&load_certificates(path)?[0]);
+    let name = identity.and_then(|identity| match identity.party {
+        Party::Node(name) | Party::Client(name) => NodeId::new(&name),
+    });
+    name.map_err(|error| invalid(path, error.message()))
 }
 
 fn load_key(files: &TlsFiles) -> Result<Arc<CertifiedKey>> {

@@ -30,7 +30,7 @@ fn client_name(env: &mut Env) -> String {
 }
 
 /// Opens the engine and returns it with the node ID. The ID is `configured_id` if that is set.
-/// Otherwise the ID is read from the data directory or generated.
+/// Otherwise the ID is read from the data directory or a client's certificate, or generated.
 pub(super) fn engine(
     config: &Config,
     configured_id: Option<NodeId>,
@@ -66,9 +66,10 @@ fn open_durable_or_cluster(
     use crate::engine::{ClientEngine, RaftEngine, RaftOptions};
 
     if !config.get("connect")?.is_empty() {
-        let id = match configured_id {
-            Some(id) => id.clone(),
-            None => NodeId::new(&client_name(env))?,
+        let id = match (configured_id, config.get("tls_cert")?) {
+            (Some(id), _) => id.clone(),
+            (None, "") => NodeId::new(&client_name(env))?,
+            (None, path) => crate::net::certified_name(Path::new(path))?,
         };
         let options = cluster_settings::client(config, &id, env)?;
         return Ok(Some((Engine::boxed(ClientEngine::open(options, sink)?), id)));

@@ -425,11 +425,13 @@ impl OrchestratorCore {
         self.is_worker.load(SeqCst)
     }
 
-    /// Returns whether the worker's name is the one that a client without a `node_id` makes up.
+    /// Returns whether the worker's name is the one that a client makes up if it has neither a
+    /// `node_id` nor a certificate.
     fn has_generated_name(&self) -> bool {
         let node = &self.session.context;
         node.engine.is_client()
             && node.config.get("node_id").is_ok_and(str::is_empty)
+            && node.config.get("tls_cert").is_ok_and(str::is_empty)
             && self.session.name() == node.id.as_str()
     }
 
