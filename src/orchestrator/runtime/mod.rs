@@ -147,6 +147,28 @@ struct Registration {
 struct WorkerRegistration {
     confirmed: Option<Registration>,
     is_in_flight: bool,
+    /// The session to which the ledger may assign runs, judging by the responses so far.
+    assignable: Option<SessionId>,
+}
+
+impl WorkerRegistration {
+    fn record_response(&mut self, sent: Registration, response: &Result<OrchOutcome>) {
+        self.is_in_flight = false;
+        match response.as_ref().map_err(Error::status) {
+            Ok(OrchOutcome::Done) => {
+                self.confirmed = Some(sent);
+                self.assignable = (!sent.is_draining).then_some(sent.session);
+            }
+            Err(Status::Unavailable) if !sent.is_draining => self.assignable = Some(sent.session),
+            // The ledger assigns nothing to a worker without the permission.
+            Err(Status::Forbidden) => self.assignable = None,
+            _ => {}
+        }
+    }
+
+    fn may_get_runs(&self, session: SessionId) -> bool {
+        self.is_in_flight || self.assignable == Some(session)
+    }
 }
 
 /// Result of a try, queued for the main thread: (run, token, task, result).
@@ -511,23 +533,21 @@ impl OrchestratorCore {
     /// Registers this node as a worker, unless its registration is up to date.
     fn register_worker(self: &Arc<Self>) {
         let kinds: Vec<String> = lock(&self.handlers).keys().cloned().collect();
-        let current = Registration {
-            session: self.session.id(),
-            kinds: kinds.len(),
-            is_draining: self.host.is_leaving_service(),
-        };
         // A worker must know cluster time, or it would stop runs when their windows are still open.
         if !self.has_reported_clock() || kinds.is_empty() || self.is_closed() {
             return;
         }
-        {
-            let mut registration = lock(&self.registration);
-            if registration.confirmed == Some(current) || registration.is_in_flight {
-                return;
-            }
-            // The request may be applied even if it fails.
-            *registration = WorkerRegistration { confirmed: None, is_in_flight: true };
+        let session = self.session.id();
+        let mut registration = lock(&self.registration);
+        // Read under the mutex, so that a drain sees any request that does not announce it.
+        let is_draining = self.host.is_leaving_service();
+        let current = Registration { session, kinds: kinds.len(), is_draining };
+        if registration.confirmed == Some(current) || registration.is_in_flight {
+            return;
         }
+        // The request may be applied even if it fails.
+        (registration.confirmed, registration.is_in_flight) = (None, true);
+        drop(registration);
         let spec = WorkerSpec {
             kinds,
             labels: self.options.labels.clone(),
@@ -548,8 +568,7 @@ impl OrchestratorCore {
         registration: Registration,
         response: Result<OrchOutcome>,
     ) {
-        let confirmed = matches!(response, Ok(OrchOutcome::Done)).then_some(registration);
-        *lock(&self.registration) = WorkerRegistration { confirmed, is_in_flight: false };
+        lock(&self.registration).record_response(registration, &response);
         match response {
             Ok(OrchOutcome::Done) => {
                 self.wake.raise();

@@ -26,11 +26,12 @@ impl OrchestratorCore {
         }
         self.wake.raise();
         // Until then, the driver assigns runs that would have to time out if the node stopped.
-        let is_known = || lock(&self.registration).confirmed.is_some_and(|r| r.is_draining);
+        let gets_no_runs = || {
+            let session = self.session.id();
+            !lock(&self.registration).may_get_runs(session)
+        };
         let is_undone = || !self.host.is_leaving_service();
-        if !lock(&self.handlers).is_empty() {
-            self.session.context.wait_for_cluster(deadline, || is_known() || is_undone());
-        }
+        self.session.context.wait_for_cluster(deadline, || gets_no_runs() || is_undone());
         self.wait_for_runs(deadline, is_undone);
         self.unfinished_runs()
     }
