@@ -154,6 +154,11 @@ impl OrchestratorState {
                 (entry.definition, entry.revision, entry.updated_ms) =
                     (definition, revision, now_ms);
                 if has_new_scope {
+                    // The new targets have no watermarks, and would repeat the latest tick.
+                    let watermark = entry.watermarks.values().copied().max();
+                    if let Some(processed_ms) = watermark.max(entry.forgotten_ms) {
+                        entry.created_ms = entry.created_ms.max(processed_ms.min(now_ms));
+                    }
                     entry.targets.clear();
                     entry.buffer.clear();
                     self.clear_listing(&schedule.id, cx);

@@ -485,7 +485,7 @@ pub struct ScheduleEntry {
     pub revision: u64,
     /// A time in Unix ms. No tick at or before this time is due, for any target. Despite the name,
     /// the field is not only the creation time. It is set when the schedule is created or
-    /// re-enabled, and when a setting that determines its ticks changes.
+    /// re-enabled, and when its scope or a setting that determines its ticks changes.
     #[n(2)]
     pub created_ms: i64,
     /// Time of the last write, in Unix ms.

@@ -245,3 +245,24 @@ fn budget_of_a_removed_schedule_is_freed_if_its_worker_never_returns() {
     fleet.start("b");
     assert_eq!(starts_in_a_minute(&fleet), [("b", 1)].into());
 }
+
+#[test]
+fn change_of_scope_neither_repeats_nor_drops_a_tick() {
+    let scopes = ["singleton", "each_node", "each_target"];
+    for (old, new) in scopes.into_iter().flat_map(|old| scopes.map(|new| (old, new))) {
+        let mut fleet = Fleet::new(&["a"]);
+        *fleet.topology.lock().unwrap() = vec![("orders".to_owned(), vec!["a".to_owned()])];
+        fleet.define("job", MINUTE, json!({"scope": old}));
+        fleet.run_until(MINUTE + 10 * SECOND);
+        fleet.define("job", MINUTE, json!({"scope": new}));
+        fleet.run(10 * SECOND);
+        // The second tick passes while no worker is up, and a rollback precedes the next worker.
+        fleet.close("a");
+        fleet.run_until(2 * MINUTE + 10 * SECOND);
+        fleet.define("job", MINUTE, json!({"scope": old}));
+        fleet.start("a");
+        fleet.run(10 * SECOND);
+        let ticks = Vec::from_iter(fleet.starts().iter().map(|start| start.tick_ms));
+        assert_eq!(ticks, [MINUTE, 2 * MINUTE], "from {old} to {new}");
+    }
+}
