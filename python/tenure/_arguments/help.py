@@ -65,8 +65,8 @@ SHARD_OPTIONS = f"""\
 """
 
 SCHEDULE_FIELDS = """\
-- ``scope``: required. ``"singleton"``, ``"each_node"`` or ``"each_target"``, or a mapping
-  such as ``{"each_node": {"max_parallel": 1}}``.
+- ``scope``: ``"singleton"`` (the default), ``"each_node"`` or ``"each_target"``, or a
+  mapping such as ``{"each_node": {"max_parallel": 1}}``.
 - ``cron``: cron expression. Without ``cron`` or ``every``, the schedule runs only on
   request.
 - ``every``, ``anchor``: fixed interval, and the ``datetime`` from which it counts.

@@ -32,7 +32,7 @@ class ScheduleFields(TypedDict, total=False):
     Durations are seconds or a ``timedelta``.
     """
 
-    scope: Literal["singleton", "each_node", "each_target"] | Mapping[str, Mapping[str, int]]
+    scope: Literal["singleton", "each_node", "each_target"] | Mapping[str, Mapping[str, int]] | None
     cron: str | None
     every: Duration | None
     anchor: datetime | str | None

@@ -91,10 +91,9 @@ fn check_enum_field(
 /// [`crate::base::Status::InvalidArgument`], naming the field, the problem and the allowed values.
 pub fn schedule(text: impl AsRef<[u8]>) -> Result<Schedule> {
     let mut fields = json::parse_object("schedule", text)?;
+    fields.entry("scope").or_insert_with(|| json!("singleton"));
     for (field, variants) in ENUM_FIELDS {
-        if let Some(value) =
-            fields.get_mut(*field).filter(|value| *field != "scope" || !value.is_null())
-        {
+        if let Some(value) = fields.get_mut(*field) {
             check_enum_field(field, variants, value)?;
         }
     }
@@ -155,6 +154,8 @@ mod tests {
             schedule(r#"{"scope": "each_node"}"#).unwrap().scope,
             Some(RunScope::EachNode { max_parallel: 1, .. })
         ));
-        assert_eq!(schedule(json!(Schedule::default()).to_string()).unwrap(), Schedule::default());
+        let defaults = Schedule { scope: Some(RunScope::Singleton), ..Schedule::default() };
+        assert_eq!(schedule("{}").unwrap(), defaults);
+        assert_eq!(schedule(json!(defaults).to_string()).unwrap(), defaults);
     }
 }

@@ -301,8 +301,8 @@ fn run_resumes_from_its_checkpoint_in_the_next_window() {
 fn invalid_schedule_error_names_the_field() {
     let sim = sim(&[]);
     for (text, field) in [
-        (json!({"id": "s"}), "scope"),
-        (json!({"id": "s", "scope": "singleton"}), "tasks"),
+        (json!({"id": "s", "scope": null}), "scope"),
+        (json!({"id": "s"}), "tasks"),
         (json!({"id": "a b", "scope": "singleton"}), "id"),
         (
             json!({"id": "s", "scope": "singleton", "tasks": [{"kind": "t"}], "cron": "nonsense"}),

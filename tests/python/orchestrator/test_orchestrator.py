@@ -81,7 +81,7 @@ def test_windows_failures_and_history_in_virtual_time():
 @pytest.mark.parametrize(
     ("fields", "named"),
     [
-        ({}, "scope"),
+        ({"scope": "everywhere"}, "scope"),
         ({"scope": "singleton", "cron": "nonsense"}, "cron"),
         ({"scope": "singleton", "zone": "Mars/Olympus"}, "zone"),
         ({"scope": "singleton", "colour": 1}, "colour"),

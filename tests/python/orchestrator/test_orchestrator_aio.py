@@ -110,7 +110,65 @@ def test_coroutines_work_as_precondition_and_topology_callbacks():
         run = await orch.run_now("held")
         await wait_until_async(lambda: orch._sync.run(run)["reason"] == "not yet")
         with pytest.raises(tenure.InvalidArgumentError, match="scope"):
-            await orch.schedule("bad", "work")
+            await orch.schedule("bad", "work", scope="everywhere")
+
+    run_on_node(scenario)
+
+
+class Query:
+    """An awaitable that is no coroutine, as database drivers return."""
+
+    def __init__(self, coroutine):
+        self.coroutine = coroutine
+
+    def __await__(self):
+        return self.coroutine.__await__()
+
+
+WRAPPERS = {
+    "lambda": lambda function: lambda *arguments: function(*arguments),
+    "awaitable": lambda function: lambda *arguments: Query(function(*arguments)),
+}
+
+
+@pytest.mark.parametrize("wrap", WRAPPERS.values(), ids=WRAPPERS)
+def test_result_of_any_callback_runs_on_the_loop(wrap):
+    async def scenario(node, orch):
+        loop, seen = asyncio.get_running_loop(), set()
+
+        def callback(name, result=None):
+            async def body(*arguments):
+                if name == "handler":
+                    await arguments[0].save_checkpoint(b"half")
+                assert asyncio.get_running_loop() is loop
+                seen.add(name)
+                return result
+
+            return wrap(body)
+
+        orch.set_topology(callback("topology", {"x": [node.node_id]}))
+        orch.add_precondition(callback("precondition"))
+        orch.task("work")(callback("handler"))
+        orch.declare("s", "work", scope="each_target", every=1)
+        node.on_event(callback("event"))
+        grant = await node.acquire("k")
+        grant.lost.add_callback(callback("lost"))
+        await node.force_release("k")
+        expected = {"topology", "precondition", "handler", "event", "lost"}
+        await wait_until_async(lambda: seen == expected, "all callbacks")
+
+    run_on_node(scenario)
+
+
+def test_task_blocks_on_the_thread_that_a_handler_hands_it_to():
+    def work(task):
+        task.save_checkpoint(b"half")
+        assert (task.checkpoint, task.wait_cancelled(0), task.pace()) == (b"half", False, True)
+
+    async def scenario(_node, orch):
+        orch.task("work")(lambda task: asyncio.to_thread(work, task))
+        orch.declare("s", "work")
+        await wait_for_state(orch, await orch.run_now("s"), "succeeded")
 
     run_on_node(scenario)
 
