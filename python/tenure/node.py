@@ -30,8 +30,8 @@ from tenure._arguments.help import (
     with_options,
 )
 from tenure._arguments.options import GateOptions, NodeOptions
-from tenure._arguments.settings import members, milliseconds, settings
-from tenure._base.deferred import check_function
+from tenure._arguments.settings import client_settings, milliseconds, settings
+from tenure._base.deferred import call, check_function
 from tenure._base.paging import PAGE_SIZE, Listing
 from tenure._base.typing import Self, Unpack
 from tenure._core import releasing
@@ -152,9 +152,9 @@ class Node(LocksAndElections, BaseNode):
     """A Tenure node embedded in this process. Leaving a ``with`` block closes the node.
 
     By default the node is in-memory, and its locks are private to this process. Creating such a
-    node warns if ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With
-    ``data_dir`` the node is durable. With ``listen`` and either ``peers`` or ``seeds`` it is also a
-    cluster member::
+    node warns if ``TENURE_CONNECT`` or ``TENURE_CONFIG`` is set, because :func:`connect` was
+    probably intended. With ``data_dir`` the node is durable. With ``listen`` and either ``peers``
+    or ``seeds`` it is also a cluster member::
 
         Node(node_id="a", data_dir="/var/lib/db", listen="10.0.0.1:7000",
              peers={"a": "10.0.0.1:7000", "b": "10.0.0.2:7000", "c": "10.0.0.3:7000"})
@@ -194,9 +194,10 @@ class Node(LocksAndElections, BaseNode):
         is_private = lock_service is None and not any(
             map(config.get, ("connect", "data_dir", "etcd"))
         )
-        if is_private and os.environ.get("TENURE_CONNECT"):
+        variables = [name for name in ("TENURE_CONNECT", "TENURE_CONFIG") if os.environ.get(name)]
+        if is_private and variables:
             warnings.warn(
-                "TENURE_CONNECT is set, but tenure.Node() is an in-memory node whose locks are "
+                f"{variables[0]} is set, but tenure.Node() is an in-memory node whose locks are "
                 "private to this process; use tenure.connect() to share locks",
                 RuntimeWarning,
                 stacklevel=2,
@@ -669,7 +670,12 @@ class Node(LocksAndElections, BaseNode):
 
 
 @with_options(NODE_SETTINGS)
-def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[NodeOptions]) -> Node:
+def connect(
+    addresses: str | Iterable[str] | None = None,
+    *,
+    config: str | os.PathLike[str] | None = None,
+    **options: Unpack[NodeOptions],
+) -> Node:
     """Connects to a cluster and returns a client: a :class:`Node` that is not a member.
 
     ``addresses`` is ``"host:port,..."`` or an iterable of addresses, and defaults to the
@@ -677,9 +683,14 @@ def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[Node
     discovers the others. ``options`` are the same as for :class:`Node`. A client stores nothing on
     disk.
 
+    ``config`` is a settings file, such as one from ``tenure cert init``, and defaults to the
+    environment variable ``TENURE_CONFIG``. The other arguments and ``TENURE_CONNECT`` override it.
+    As in the ``tenure`` command, a member's settings and ``failsafe_listen`` in the file are
+    ignored. Raises ``IoError`` if the file cannot be read, and ``InvalidArgumentError``, naming the
+    line, for a mistake in it.
+
     This function does not wait for a connection. The first call that needs one waits up to
     its own timeout, or else ``request_timeout``, and then raises ``UnavailableError``. Use
     ``wait_ready()`` to wait longer.
     """
-    options["connect"] = members(addresses, options.get("connect"))
-    return Node(**options)
+    return Node(**client_settings(addresses, config, options))

@@ -17,7 +17,7 @@ import tenure
 def tenure_node() -> Iterator[tenure.Node]:
     """An in-memory node, closed after the test."""
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "TENURE_CONNECT is set")
+        warnings.filterwarnings("ignore", "TENURE_(CONNECT|CONFIG) is set")
         node = tenure.Node()
     with node:
         yield node
@@ -37,9 +37,10 @@ def tenure_cluster(
 ) -> Iterator[tenure.testing.Cluster]:
     """A three-member :class:`tenure.testing.Cluster`, killed after the test.
 
-    ``TENURE_CONNECT`` points to the cluster, so ``tenure.connect()`` works in the code under test
-    and in its subprocesses.
+    ``TENURE_CONNECT`` points to the cluster and ``TENURE_CONFIG`` is unset, so ``tenure.connect()``
+    works in the code under test and in its subprocesses.
     """
     with tenure.testing.Cluster(tmp_path_factory.mktemp("tenure")) as cluster:
         monkeypatch.setenv("TENURE_CONNECT", cluster.address)
+        monkeypatch.delenv("TENURE_CONFIG", raising=False)
         yield cluster

@@ -29,13 +29,17 @@ mod shards;
 mod statements;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use tenure::base::config::SETTINGS;
-use tenure::base::process;
+use tenure::base::{Error, Status, process};
+use tenure_program::error::Error as ProgramError;
+use tenure_program::settings::read_client_file;
 
 use crate::args::HostText;
 use crate::errors::raise;
@@ -82,8 +86,8 @@ mod _core {
     use super::watch::{GroupWatch, PeerWatch, Watch};
     #[pymodule_export]
     use super::{
-        inbox_close, inbox_mark, inbox_reset, inbox_take, log_push, log_take, run_command,
-        set_log_level, settings, version,
+        client_settings, inbox_close, inbox_mark, inbox_reset, inbox_take, log_push, log_take,
+        run_command, set_log_level, settings, version,
     };
 
     use super::*;
@@ -113,6 +117,15 @@ fn run_command(arguments: Vec<OsString>) -> u8 {
 #[pyfunction]
 fn settings() -> Vec<(&'static str, &'static str, &'static str)> {
     SETTINGS.iter().map(|s| (s.name, s.default, s.description)).collect()
+}
+
+/// Returns the settings that a client takes from a file.
+#[pyfunction]
+fn client_settings(py: Python<'_>, path: PathBuf) -> PyResult<BTreeMap<String, String>> {
+    py.detach(|| read_client_file(path)).map_err(|error| match error {
+        ProgramError::Library(error) => raise(py, &error),
+        other => raise(py, &Error::new(Status::InvalidArgument, other.to_string())),
+    })
 }
 
 /// Sets the minimum `logging` level of the records that are forwarded to Python.

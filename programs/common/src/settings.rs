@@ -9,6 +9,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
 use std::fmt::Display;
+use std::path::PathBuf;
 
 use tenure::base::Config;
 use tenure::base::config::SETTINGS;
@@ -16,7 +17,7 @@ use tenure::base::escape::shell_quote;
 use tenure::base::suggestions::did_you_mean;
 
 use crate::error::{Error, Result};
-use crate::files::{InputFile, NOT_A_STREAM, STANDARD_STREAM};
+use crate::files::{InputFile, NOT_A_STREAM, STANDARD_STREAM, named_path};
 
 /// Settings that only a member has. If any of them is set, the configuration describes a member.
 const MEMBER_ROLE: [&str; 4] = ["data_dir", "listen", "peers", "seeds"];
@@ -46,6 +47,23 @@ const NODE_COMMAND: [&str; 6] = [
     "sentinel_tls_cert",
     "sentinel_tls_key",
 ];
+
+/// This setting belongs to a database server that shares the file or the environment.
+const SERVER_ADDRESS: &str = "failsafe_listen";
+
+/// Returns the library's settings that a client takes from a file. The Python package calls it, so
+/// that it reads a file as the command does.
+///
+/// # Errors
+/// An I/O error, or a usage error that names the line of an invalid setting.
+pub fn read_client_file(path: PathBuf) -> Result<BTreeMap<String, String>> {
+    let path = named_path(path).map_err(|cause| Error::usage(format!("config: {cause}")))?;
+    let mut settings = Settings::default();
+    settings.load(&InputFile::from(path.into_os_string()))?;
+    settings.remove_member_settings();
+    NODE_COMMAND.iter().chain([&SERVER_ADDRESS]).for_each(|name| settings.remove(name));
+    Ok(settings.0)
+}
 
 /// The options that select settings.
 #[derive(clap::Args)]
@@ -77,9 +95,7 @@ impl Sources {
     /// member's own settings are omitted.
     pub fn for_client(&self) -> Result<Settings> {
         let mut settings = self.ambient()?;
-        if MEMBER_ROLE.iter().any(|name| settings.get(name).is_some()) {
-            MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).for_each(|name| settings.remove(name));
-        }
+        settings.remove_member_settings();
         self.apply_flags(settings)
     }
 
@@ -117,8 +133,7 @@ impl Sources {
                 settings.set(setting, &value).map_err(|error| located(&name, &error))?;
             }
         }
-        // The address belongs to a database server that shares these settings.
-        settings.remove("failsafe_listen");
+        settings.remove(SERVER_ADDRESS);
         Ok(settings)
     }
 
@@ -186,6 +201,12 @@ impl Settings {
     /// Restores the default of a setting.
     pub fn remove(&mut self, name: &str) {
         self.0.remove(name);
+    }
+
+    fn remove_member_settings(&mut self) {
+        if MEMBER_ROLE.iter().any(|name| self.get(name).is_some()) {
+            MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).for_each(|name| self.remove(name));
+        }
     }
 
     fn assign(&mut self, assignment: &str) -> Result<()> {

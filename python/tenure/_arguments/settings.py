@@ -73,12 +73,22 @@ def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
     return ",".join(parts)
 
 
-def members(addresses: str | Iterable[str] | None, connect_option: object = None) -> str:
-    """Returns the addresses that a client connects to, by default from ``TENURE_CONNECT``."""
-    if connect_option is not None:
+def client_settings(
+    addresses: str | Iterable[str] | None,
+    config: str | os.PathLike[str] | None,
+    options: Mapping[str, Any],
+) -> dict[str, Any]:
+    """Returns the settings for ``connect()``.
+
+    As in the command, the arguments override the environment, which overrides the file.
+    """
+    if options.get("connect") is not None:
         raise InvalidArgumentError("connect: pass the addresses as the first argument instead")
+    if config is None:
+        config = os.environ.get("TENURE_CONFIG") or None
+    result = {} if config is None else _core.client_settings(os.fspath(config))
     if addresses is None:
-        addresses = os.environ.get("TENURE_CONNECT", "")
+        addresses = os.environ.get("TENURE_CONNECT") or result.get("connect")
         if not addresses:
             raise InvalidArgumentError(
                 "addresses: none given, and TENURE_CONNECT is not set; expected host:port,..."
@@ -86,7 +96,7 @@ def members(addresses: str | Iterable[str] | None, connect_option: object = None
     joined = addresses if isinstance(addresses, str) else _addresses("addresses", addresses)
     if not joined:
         raise InvalidArgumentError("addresses: is empty; expected host:port,...")
-    return joined
+    return result | settings(options) | {"connect": joined}
 
 
 def _unknown(argument: str, known: Iterable[str]) -> UnknownOptionError:

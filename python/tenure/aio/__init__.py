@@ -10,6 +10,7 @@ lock had already been granted. The same is true if the event loop closes before 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Mapping
 from datetime import datetime
 from functools import partial
@@ -18,7 +19,7 @@ from typing import Any, overload
 from tenure import node as _sync
 from tenure._arguments.help import GATE_SETTINGS, NODE_SETTINGS, REPLICA_OPTIONS, with_options
 from tenure._arguments.options import GateOptions, NodeOptions
-from tenure._arguments.settings import members
+from tenure._arguments.settings import client_settings
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import iterate_async
 from tenure._base.typing import Self, Unpack
@@ -491,10 +492,14 @@ class Statements:
 
 
 @with_options(NODE_SETTINGS)
-def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[NodeOptions]) -> Node:
+def connect(
+    addresses: str | Iterable[str] | None = None,
+    *,
+    config: str | os.PathLike[str] | None = None,
+    **options: Unpack[NodeOptions],
+) -> Node:
     """Creates a cluster client. Open it with ``async with`` or ``await``, like a :class:`Node`.
 
     The arguments are the same as for :func:`tenure.connect`.
     """
-    options["connect"] = members(addresses, options.get("connect"))
-    return Node(**options)
+    return Node(**client_settings(addresses, config, options))

@@ -256,7 +256,7 @@ def main() -> int:
     say(f"Starting a Tenure cluster, and the SQLite servers {', '.join(SERVERS)}.")
     try:
         with deploy() as deployment:
-            node = tenure.connect(deployment.connect, node_id="demo")
+            node = tenure.connect(deployment.connect, config=os.devnull, node_id="demo")
             try:
                 client = Client(node)
                 show_failover(deployment, node, client)

@@ -52,7 +52,8 @@ class Server:
     def spawn(self, *command: object) -> subprocess.Popen[bytes]:
         """Starts a command, with its output appended to :attr:`log`.
 
-        ``TENURE_CONNECT`` is set to :attr:`cluster`. The arguments are converted with ``str``.
+        ``TENURE_CONNECT`` is set to :attr:`cluster`, and ``TENURE_CONFIG`` is empty. The arguments
+        are converted with ``str``.
         The process ignores SIGXFSZ, so that :meth:`Adapter.failed_disk` does not kill it.
         """
         with self.log.open("ab") as log:
@@ -61,7 +62,7 @@ class Server:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env={**os.environ, "TENURE_CONNECT": self.cluster},
+                env={**os.environ, "TENURE_CONNECT": self.cluster, "TENURE_CONFIG": ""},
             )
 
 

@@ -134,9 +134,9 @@ class Backend:
 
     def __init__(self, plpy: Any, settings: Mapping[str, str]) -> None:
         self._plpy = plpy
-        options: Any = {name: value for name, value in settings.items() if name != "connect"}
+        options: Any = settings
         try:
-            self._client = tenure.connect(settings["connect"], **options)
+            self._client = tenure.Node(**options)
         except tenure.Error as error:
             self._raise(error)
         self._statements = self._client.admin.statements()

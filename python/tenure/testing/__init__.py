@@ -164,7 +164,7 @@ class Cluster:
     @with_options(NODE_SETTINGS)
     def connect(self, **options: Unpack[NodeOptions]) -> node.Node:
         """Returns a new client, ready for use. It is closed with the cluster."""
-        client = node.connect(self.address, **options)
+        client = node.connect(self.address, config=os.devnull, **options)
         self._clients.append(client)
         client.wait_ready(timeout=_TIMEOUT_S)
         return client
