@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 from tenure import _core
+from tenure._base.deferred import call
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._core import CatalogLease, CatalogObject
@@ -209,7 +210,7 @@ class CatalogChange(NonCopyable):
         # reject the change as conflicting with itself.
         check = self._check
         if check is not None and not self._core.may_have_committed():
-            check(tuple(self._steps))
+            call(check, tuple(self._steps))
         position, converged, pending_hosts = self._core.commit(self._wait, check is not None)
         self.result = CommittedChange(position, converged, tuple(pending_hosts))
         return self.result
@@ -233,7 +234,7 @@ class ApplyRunner(CallRunner):
     def _serve(self, number: int, position: bytes, reset: bool, effects: list[Any]) -> None:
         try:
             batch = CatalogBatch(position, reset, tuple(CatalogEffect(*e) for e in effects))
-            self._apply(batch)
+            call(self._apply, batch)
         except BaseException as error:
             # The batch is retried, so this thread must survive even sys.exit().
             log(logging.ERROR, "the catalog host failed to apply a batch", error=error)
@@ -252,7 +253,7 @@ class CheckRunner(CallRunner):
 
     def _serve(self, number: int, steps: list[Any]) -> None:
         try:
-            self._check(tuple(CatalogStep(*step) for step in steps))
+            call(self._check, tuple(CatalogStep(*step) for step in steps))
         except Error as error:
             self.plug.failed(number, error.code or InvalidArgumentError.code, str(error))
         except BaseException as error:

@@ -561,8 +561,8 @@ class Node(LocksAndElections, BaseNode):
         can call this method again, or close the node. Raises ``WouldDeadlockError`` in a handler.
         """
         for service in self._services.copy():
-            if check_not_in_handler := getattr(service, "_check_not_in_handler", None):
-                check_not_in_handler("drain the node")
+            if begin_drain := getattr(service, "_begin_drain", None):
+                begin_drain()
         self._open.drain(timeout)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
@@ -664,7 +664,7 @@ class Node(LocksAndElections, BaseNode):
             self._losses.report(event.token, event.reason or "expired")
         for listener in self._listeners.copy():
             try:
-                listener(event)
+                call(listener, event)
             except BaseException as error:
                 log(logging.ERROR, "an event callback failed", error=error)
 

@@ -18,7 +18,7 @@ methods provide compatibility with the scheduler of the ThemisDB database.
 ...     def compact(task):
 ...         print(task.tick.isoformat())
 ...
-...     revision = orch.schedule("nightly", "compaction", cron="0 3 * * *", scope="singleton")
+...     revision = orch.schedule("nightly", "compaction", cron="0 3 * * *")
 ...     sim.run(days=2)
 2026-01-01T03:00:00+00:00
 2026-01-02T03:00:00+00:00
@@ -42,13 +42,16 @@ from tenure import _core
 from tenure._arguments.help import SCHEDULE_FIELDS, with_options
 from tenure._arguments.schedule import EPOCH, ScheduleFields, to_json, to_unix_ms
 from tenure._arguments.schedule import fields as schedule_fields
+from tenure._arguments.settings import milliseconds
+from tenure._base.deferred import call, call_awaitable, check_not_generator
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import PAGE_SIZE, Listing
 from tenure._base.typing import Self, Unpack
 from tenure._locks.grant import BaseNode, keep_open, mark_closed
+from tenure._runtime.declarations import Declarations
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
-from tenure._runtime.threads import start
+from tenure._runtime.threads import now, start
 from tenure.enums import StopReason
 from tenure.errors import Error, OperationTimeout, WouldDeadlockError
 from tenure.plug import LockService, Runner
@@ -261,8 +264,7 @@ def _check_callback(callback: Any, *parameters: str) -> None:
     name = getattr(callback, "__name__", repr(callback))
     if not callable(callback):
         raise TypeError(f"{name} is not a function")
-    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
-        raise TypeError(f"{name} must not be a generator, because nothing would iterate over it")
+    check_not_generator(callback)
     try:
         # A decorator may supply some arguments of the function that it wraps.
         signature = inspect.signature(callback, follow_wrapped=False)
@@ -296,8 +298,8 @@ def _run_handler(orchestrator: Orchestrator, handler: TaskHandler, core: _core.T
     scope = _HandlerScope(orchestrator)
     token = _CURRENT_HANDLER.set(scope)
     try:
-        result = handler(Task(core))
-        if inspect.iscoroutine(result):
+        result = call_awaitable(handler, Task(core))
+        if inspect.isawaitable(result):
             import asyncio  # noqa: PLC0415  # Slow to import, and few handlers need it.
 
             asyncio.run(_await_handler(core, result))
@@ -337,17 +339,17 @@ class _Callback:
     The calls arrive on the inbox thread, which delivers all events and must never block.
     """
 
-    def __init__(self, call: Callable[[_core.HostRequest], None], name: str) -> None:
-        self._call = call
+    def __init__(self, serve: Callable[[_core.HostRequest], None], name: str) -> None:
+        self._serve = serve
         self._name = name
 
     def handle(self, request: _core.HostRequest) -> None:
-        start(self._call, self._name, request)
+        start(self._serve, self._name, request)
 
 
 def _check_precondition(precondition: Precondition, request: _core.HostRequest) -> None:
     try:
-        result = precondition(request.schedule, request.target)
+        result = call(precondition, request.schedule, request.target)
         if result is not None and not isinstance(result, str):
             raise TypeError(f"a precondition must return None or a str, not {result!r}")
     except BaseException as error:
@@ -361,7 +363,7 @@ def _query_topology(topology: Topology, request: _core.HostRequest) -> None:
     try:
         result = [
             (str(target), [nodes] if isinstance(nodes, str) else list(nodes))
-            for target, nodes in topology(request.schedule).items()
+            for target, nodes in call(topology, request.schedule).items()
         ]
         request.targets(result)
     except BaseException as error:
@@ -387,6 +389,7 @@ class Orchestrator(NonCopyable):
         self._preconditions: list[_Callback] = []
         self._topology: _Callback | None = None
         self._runner: Runner | None = None
+        self._declarations = Declarations(core)
 
     @overload
     def task(self, kind: str) -> Callable[[HandlerT], HandlerT]: ...
@@ -401,9 +404,10 @@ class Orchestrator(NonCopyable):
         its first handler. A waiting run can start at once, so register the handlers after the
         preconditions, the topology and the distributed lock.
 
-        The handler is called with a :class:`Task` on a dedicated thread. A coroutine function runs
-        on that thread in a new event loop. The task fails if the handler raises an exception. **A
-        handler that returns has succeeded, even after a stop signal**, so raise if work remains.
+        The handler is called with a :class:`Task` on a dedicated thread. A coroutine that it
+        returns runs on that thread in a new event loop. The task fails if the handler raises an
+        exception. **A handler that returns has succeeded, even after a stop signal**, so raise if
+        work remains.
 
         A coroutine that ignores a stop signal is cancelled shortly before the schedule's
         ``grace_ms`` or the timeout of :meth:`close` ends.
@@ -458,6 +462,25 @@ class Orchestrator(NonCopyable):
         self._topology = callback
 
     @with_options(SCHEDULE_FIELDS)
+    def declare(self, schedule_id: str, tasks: Any, **fields: Unpack[ScheduleFields]) -> None:
+        """Checks a schedule, and writes it in the background. Call it when a worker starts.
+
+        Raises ``InvalidArgumentError`` naming an invalid field. It does not wait for the cluster,
+        so the process starts even while the cluster is down. The write is repeated until the
+        cluster answers, or until the node drains or closes. A refusal, such as by the ACL, is
+        logged as an error. Without a cluster or a data directory, the write is immediate.
+
+        The arguments are those of :meth:`schedule`, which waits for the write instead.
+        """
+        text = to_json("tasks", schedule_fields(schedule_id, tasks, fields))
+        self._core.validate(text)
+        if self._node is None or not self._node._open.may_block:
+            self._core.put(text, None)
+            return
+        keep_open(self._node, self)
+        self._declarations.add(schedule_id, text)
+
+    @with_options(SCHEDULE_FIELDS)
     def schedule(
         self,
         schedule_id: str,
@@ -468,8 +491,8 @@ class Orchestrator(NonCopyable):
     ) -> int:
         """Creates or replaces a schedule, and returns its revision.
 
-        An unchanged definition keeps its revision, so an application can declare its schedules on
-        every startup. No write undoes a :meth:`pause`.
+        An unchanged definition keeps its revision, and no write undoes a :meth:`pause`. At the
+        start of a worker, use :meth:`declare` instead.
 
         - ``tasks``: a task kind, or a list of kinds and dicts such as
           ``{"kind": "b", "after": ["a"], "retry": 3}``.
@@ -480,9 +503,10 @@ class Orchestrator(NonCopyable):
         that must be new exists, and ``ConflictError`` if
         ``expected`` is not the current revision.
         """
-        return self._core.put(
-            to_json("tasks", schedule_fields(schedule_id, tasks, fields)), expected
-        )
+        text = to_json("tasks", schedule_fields(schedule_id, tasks, fields))
+        self._core.validate(text)
+        self._declarations.withdraw(schedule_id)
+        return self._core.put(text, expected)
 
     def put_themis(self, entry: Mapping[str, Any], expected: int | None = None) -> int:
         """Stores a schedule given in ThemisDB's JSON format, and returns its revision.
@@ -521,6 +545,7 @@ class Orchestrator(NonCopyable):
 
     def remove(self, schedule_id: str, expected: int | None = None) -> None:
         """Removes a schedule and its history. Its runs are cancelled."""
+        self._declarations.withdraw(schedule_id)
         self._core.remove(schedule_id, expected)
 
     def run_now(
@@ -684,7 +709,7 @@ class Orchestrator(NonCopyable):
         raises ``WouldDeadlockError`` immediately and closes nothing.
         """
         self._check_not_in_handler()
-        self._core.close(timeout)
+        self._close_core(milliseconds("timeout", timeout) / 1000)
         if self._node is not None:
             mark_closed(self._node, self)
         if self._runner is not None:
@@ -704,10 +729,21 @@ class Orchestrator(NonCopyable):
                 "use another thread"
             )
 
+    def _begin_drain(self) -> None:
+        self._check_not_in_handler("drain the node")
+        # The successor of this process may have a newer definition.
+        self._declarations.stop_retrying()
+
+    def _close_core(self, timeout: float) -> None:
+        deadline = now() + timeout
+        # A script may close as soon as it has declared its schedules.
+        self._declarations.finish(timeout / 2)
+        self._core.close(max(deadline - now(), 0.0))
+
     def _stop_runs(self, timeout: float) -> OperationTimeout | None:
         self._check_not_in_handler()
         try:
-            self._core.close(timeout)
+            self._close_core(timeout)
         except OperationTimeout as error:
             return error
         except Error:

@@ -12,6 +12,7 @@ import logging
 from typing import Any, Protocol, Union, runtime_checkable
 
 from tenure import _core
+from tenure._base.deferred import call
 from tenure._runtime.log import log
 from tenure._runtime.runner import CallRunner
 from tenure.errors import Error, LockServiceError, UnavailableError, UnsupportedError
@@ -146,15 +147,15 @@ class Runner(CallRunner):
         plug, service = self.plug, self._service
         try:
             if method == "try_acquire":
-                self._report_acquire(number, service.try_acquire(key, ttl, timeout))
+                self._report_acquire(number, call(service.try_acquire, key, ttl, timeout))
             elif method == "acquire":
-                self._report_acquire(number, service.acquire(key, ttl, timeout))
+                self._report_acquire(number, call(service.acquire, key, ttl, timeout))
             elif method == "release":
-                plug.done(number, bool(service.release(key, token, timeout)))
+                plug.done(number, bool(call(service.release, key, token, timeout)))
             elif method == "renew":
-                plug.done(number, bool(service.renew(key, token, ttl, timeout)))
+                plug.done(number, bool(call(service.renew, key, token, ttl, timeout)))
             else:
-                self._report_holder(number, service.holder(key, timeout))
+                self._report_holder(number, call(service.holder, key, timeout))
         except Error as error:
             plug.failed(number, error.code, str(error))
         except OSError as error:

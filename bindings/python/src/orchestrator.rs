@@ -9,6 +9,7 @@ use tenure::ledger::schedules::Schedule;
 use tenure::ledger::schedules::calendar::Calendar;
 use tenure::node::{self};
 use tenure::orchestrator::Simulation as CoreSimulation;
+use tenure::orchestrator::planner::parse;
 use tenure::orchestrator::{
     Handler, HostTopology, Orchestrator as Core, OrchestratorOptions, RunNow, TaskContext,
 };
@@ -85,6 +86,11 @@ impl Orchestrator {
             inbox::push(InboxItem::Task { orchestrator: number, context })
         };
         self.call(py, |o| o.register(kind, Handler::Deferred(Arc::new(push))))
+    }
+
+    /// Checks a schedule in JSON, without asking the ledger.
+    fn validate(&self, py: Python<'_>, text: &str) -> PyResult<()> {
+        self.call(py, |o| o.validate(&parse::schedule(text)?))
     }
 
     /// Creates or replaces a schedule from JSON.

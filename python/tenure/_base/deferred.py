@@ -9,7 +9,9 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 _LAZY_RESULTS = (Generator, AsyncGenerator, AbstractContextManager, AbstractAsyncContextManager)
 
@@ -31,6 +33,13 @@ def check_function(verb: str, function: object) -> None:
         raise _error(verb, function)
 
 
+def check_not_generator(function: object) -> None:
+    """Like :func:`check_function`, where a coroutine function is allowed."""
+    if _is_generator_function(function):
+        name = getattr(function, "__name__", repr(function))
+        raise TypeError(f"{name} must not be a generator, because nothing would iterate over it")
+
+
 def check_result(verb: str, function: Callable[..., Any], result: object) -> None:
     """Like :func:`check_function`, for a function behind a lambda or another decorator.
 
@@ -42,3 +51,23 @@ def check_result(verb: str, function: Callable[..., Any], result: object) -> Non
         raise _error(verb, function)
     if isinstance(result, _LAZY_RESULTS) and _is_generator_function(inspect.unwrap(function)):
         raise _error(verb, function)
+
+
+def call_awaitable(callback: Callable[..., T], *arguments: object) -> T:
+    """Like :func:`call`, but the caller awaits the result if that is possible."""
+    result = callback(*arguments)
+    if not inspect.isawaitable(result):
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise _error("call", callback)
+        check_result("call", callback, result)
+    return result
+
+
+def call(callback: Callable[..., T], *arguments: object) -> T:
+    """Calls a callback of the application. Raises ``TypeError`` if its body has not run."""
+    result = call_awaitable(callback, *arguments)
+    if inspect.isawaitable(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise _error("call", callback)
+    return result

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 
 from tenure import _core
-from tenure._base.deferred import check_function
+from tenure._base.deferred import call, check_function
 from tenure._base.noncopyable import NonCopyable, public_name
 from tenure._core import releasing
 from tenure._runtime.inbox import inbox
@@ -254,7 +254,7 @@ class Lost(NonCopyable):
         self._callbacks.append(callback)
         if self._flag.is_set():
             if self._remove_callback(callback):
-                callback(self)
+                call(callback, self)
             return
         self._watch()
 
@@ -314,7 +314,7 @@ class Lost(NonCopyable):
             except IndexError:
                 # A concurrent `add_callback` took the last callback.
                 return
-            callback(self)
+            call(callback, self)
 
     def _mark_released(self) -> None:
         self._released = True

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from tenure import _core
+from tenure._base.deferred import call, check_function
 from tenure._locks.grant import BaseNode
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
@@ -17,10 +18,10 @@ State = TypeVar("State")
 
 class Subscription:
     def __init__(
-        self, core: _core.PeerWatch | _core.GroupWatch, call: Callable[[Any], object]
+        self, core: _core.PeerWatch | _core.GroupWatch, deliver: Callable[[Any], object]
     ) -> None:
         self._core = core
-        self._call = call
+        self._deliver = deliver
         core.notify_inbox(inbox().attach(self))
 
     def _on_ready(self) -> None:
@@ -36,7 +37,7 @@ class Subscription:
             if fields is None:
                 return
             try:
-                self._call(fields)
+                self._deliver(fields)
             except BaseException as error:
                 log(logging.ERROR, "the callback of a watch failed", error=error)
 
@@ -48,7 +49,8 @@ def subscribe(
     callback: Callable[[State], object],
 ) -> Callable[[], None]:
     """Calls ``callback`` with each state of a watch. Returns a function that unsubscribes."""
-    subscription = Subscription(core, lambda fields: callback(convert(fields)))
+    check_function("register", callback)
+    subscription = Subscription(core, lambda fields: call(callback, convert(fields)))
     node._subscriptions.add(subscription)
 
     def stop() -> None:

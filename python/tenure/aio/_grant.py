@@ -12,11 +12,12 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any, TypeVar
 
 from tenure import _core
+from tenure._base.deferred import call_awaitable
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._locks.grant import BaseGrant, release_grant
@@ -31,7 +32,7 @@ from tenure.types import Duration, Key
 
 T = TypeVar("T")
 
-_callback_tasks: set[asyncio.Task[object]] = set()
+_callback_tasks: set[asyncio.Future[object]] = set()
 """Keeps the callbacks' tasks alive, because the event loop references its tasks only weakly."""
 
 
@@ -40,12 +41,12 @@ def on_loop(
 ) -> Callable[[T], None]:
     """Returns a thread-safe function that runs ``callback`` on ``loop``.
 
-    If ``callback`` returns a coroutine, the coroutine runs as a task.
+    If ``callback`` returns an awaitable, such as a coroutine, that runs as a task.
     """
 
     def call(value: T) -> None:
-        if isinstance(result := callback(value), Coroutine):
-            task = loop.create_task(result)
+        if isinstance(result := call_awaitable(callback, value), Awaitable):
+            task = asyncio.ensure_future(result)
             _callback_tasks.add(task)
             task.add_done_callback(_callback_tasks.discard)
 

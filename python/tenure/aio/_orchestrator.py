@@ -10,19 +10,22 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
+from tenure import _core
 from tenure._arguments.help import SCHEDULE_FIELDS, with_options
 from tenure._arguments.schedule import ScheduleFields
 from tenure._arguments.settings import milliseconds
+from tenure._base.deferred import call_awaitable
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import iterate_async
 from tenure._base.typing import Self, Unpack
 from tenure._locks.shutdown import CLOSE_TIMEOUT_S
-from tenure.aio._threads import to_thread
+from tenure.aio._threads import await_on, awaited_on, running_loop, to_thread
 from tenure.node import Node
 from tenure.orchestrator import Orchestrator as _SyncOrchestrator
 from tenure.orchestrator import Task as _SyncTask
@@ -38,12 +41,30 @@ HandlerT = TypeVar("HandlerT", bound=Callable[..., Any])
 _STOP_POLL_S = 0.05
 
 
-class Task(_SyncTask):
-    """One execution of a task. Methods that may block are coroutines.
+def _blocking_elsewhere(method: HandlerT) -> HandlerT:
+    """Makes a coroutine method of :class:`Task` block on other threads, where nothing awaits it."""
+    blocking = getattr(_SyncTask, method.__name__)
 
-    See :class:`tenure.orchestrator.Task`.
+    @functools.wraps(method)
+    def call(task: Task, *args: Any, **kwargs: Any) -> Any:
+        chosen = method if running_loop() is task._loop else blocking
+        return chosen(task, *args, **kwargs)
+
+    return cast("HandlerT", call)
+
+
+class Task(_SyncTask):
+    """One execution of a task. See :class:`tenure.orchestrator.Task`.
+
+    On the loop that registered the handler, methods that may block are coroutines. On any other
+    thread, such as that of an ordinary handler, they block.
     """
 
+    def __init__(self, core: _core.Task, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(core)
+        self._loop = loop
+
+    @_blocking_elsewhere
     async def save_checkpoint(self, data: bytes) -> None:  # type: ignore[override]
         """Saves a checkpoint of up to 64 KiB for the next attempt.
 
@@ -53,6 +74,7 @@ class Task(_SyncTask):
         """
         await to_thread(super().save_checkpoint, data)
 
+    @_blocking_elsewhere
     async def wait_cancelled(self, timeout: Duration) -> bool:  # type: ignore[override]
         """Waits up to ``timeout`` until the handler must stop. Returns whether it must stop.
 
@@ -61,6 +83,7 @@ class Task(_SyncTask):
         await self._sleep(milliseconds("timeout", timeout) / 1000)
         return self.cancelled
 
+    @_blocking_elsewhere
     async def pace(self, byte_count: int = 0) -> bool:  # type: ignore[override]
         """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
@@ -85,46 +108,41 @@ class Task(_SyncTask):
             await asyncio.sleep(min(remaining, _STOP_POLL_S))
 
 
-def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps a coroutine function for calls from other threads.
-
-    The coroutine runs on the current loop, and the calling thread waits for it.
-    """
-    loop = asyncio.get_running_loop()
-
-    def call(*args: Any) -> Any:
-        coroutine = function(*args)
-        try:
-            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
-        except RuntimeError:
-            # The loop is closed, so the coroutine was never started.
-            coroutine.close()
-            raise
-
-    return call
-
-
-def _run_handler(call: Callable[[Task], object], task: _SyncTask) -> None:
+def _run_handler(
+    loop: asyncio.AbstractEventLoop, handler: Callable[..., Any], task: _SyncTask
+) -> None:
+    result = call_awaitable(handler, Task(task._core, loop))
+    if not inspect.isawaitable(result):
+        return
     try:
-        call(Task(task._core))
+        await_on(loop, _await_handler(task._core, result))
     except concurrent.futures.CancelledError:
         # A loop that shuts down cancels its tasks before the orchestrator closes. Failing now would
         # prevent a retry.
         task.wait_cancelled(CLOSE_TIMEOUT_S)
+        raise
+    except RuntimeError:
+        # A closed loop has not started it.
+        if inspect.iscoroutine(result):
+            result.close()
         raise
 
 
 class Orchestrator(NonCopyable):
     """A node's orchestrator. Leaving an ``async with`` block calls :meth:`close`.
 
-    Coroutine functions passed to ``task``, ``add_precondition`` and ``set_topology`` run on the
-    loop that registered them. Other functions run on dedicated threads. See
-    :class:`tenure.orchestrator.Orchestrator`.
+    The callbacks of ``task``, ``add_precondition`` and ``set_topology`` are called on dedicated
+    threads. If one returns a coroutine or another awaitable, that runs on the loop that registered
+    the callback. See :class:`tenure.orchestrator.Orchestrator`.
     """
 
     def __init__(self, orchestrator: _SyncOrchestrator, may_block: bool) -> None:
         self._sync = orchestrator
         self._may_block = may_block
+        self._opening_loop = asyncio.get_running_loop()
+
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return running_loop() or self._opening_loop
 
     async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         if self._may_block:
@@ -140,21 +158,13 @@ class Orchestrator(NonCopyable):
     def task(self, kind: Any) -> Any:
         """Registers the handler for a task kind: ``@orch.task("compaction")``.
 
-        A coroutine function receives a :class:`tenure.aio.Task`. See
+        The handler receives a :class:`tenure.aio.Task`. See
         :meth:`tenure.orchestrator.Orchestrator.task`.
         """
         return _decorate(kind, self._register)
 
     def _register(self, kind: str, handler: Callable[..., Any]) -> None:
-        if not inspect.iscoroutinefunction(handler):
-            self._sync._register(kind, handler)
-            return
-
-        async def handle(task: Task) -> None:
-            await _await_handler(task._core, handler(task))
-
-        call = on_loop(handle)
-        self._sync._register(kind, lambda task: _run_handler(call, task))
+        self._sync._register(kind, functools.partial(_run_handler, self._loop(), handler))
 
     def add_precondition(self, precondition: HandlerT) -> HandlerT:
         """Adds a precondition for runs on this node. May be used as a decorator.
@@ -164,9 +174,7 @@ class Orchestrator(NonCopyable):
         Experimental: this API may change in any release.
         """
         _check_callback(precondition, "schedule_id", "target")
-        self._sync.add_precondition(
-            on_loop(precondition) if inspect.iscoroutinefunction(precondition) else precondition
-        )
+        self._sync.add_precondition(awaited_on(self._loop(), precondition))
         return precondition
 
     def set_topology(self, topology: Callable[[str], Any] | None) -> None:
@@ -178,9 +186,16 @@ class Orchestrator(NonCopyable):
         """
         if topology is not None:
             _check_callback(topology, "schedule_id")
-        self._sync.set_topology(
-            on_loop(topology) if topology and inspect.iscoroutinefunction(topology) else topology
-        )
+            topology = awaited_on(self._loop(), topology)
+        self._sync.set_topology(topology)
+
+    @with_options(SCHEDULE_FIELDS)
+    def declare(self, schedule_id: str, tasks: Any, **fields: Unpack[ScheduleFields]) -> None:
+        """Checks a schedule, and writes it in the background. It never blocks: do not await it.
+
+        See :meth:`tenure.orchestrator.Orchestrator.declare`.
+        """
+        self._sync.declare(schedule_id, tasks, **fields)
 
     @with_options(SCHEDULE_FIELDS)
     async def schedule(

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 from typing import Literal
 
+from tenure._base.deferred import check_not_generator
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._runtime.threads import seconds
-from tenure.aio._orchestrator import on_loop
-from tenure.aio._threads import to_thread, wait_for_event
+from tenure.aio._threads import awaited_on, to_thread, wait_for_event
 from tenure.errors import Error
 from tenure.replica import (
     REPLICA_METHODS,
@@ -30,14 +29,14 @@ from tenure.types import Duration
 
 
 class Host:
-    """Adapts a host so that its coroutine methods run on the current event loop."""
+    """Adapts a host so that the coroutines of its methods run on the current event loop."""
 
     def __init__(self, host: object) -> None:
         self.modes = getattr(host, "modes", None)
         for name in REPLICA_METHODS:
-            if (method := getattr(host, name, None)) is not None:
-                is_coroutine = inspect.iscoroutinefunction(method)
-                setattr(self, name, on_loop(method) if is_coroutine else method)
+            if callable(method := getattr(host, name, None)):
+                check_not_generator(method)
+                setattr(self, name, awaited_on(asyncio.get_running_loop(), method))
 
 
 class GroupPermit(NonCopyable):

@@ -10,14 +10,16 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import inspect
 import os
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
+from tenure._base.deferred import call_awaitable
 from tenure._runtime.threads import current_owner, owner_ids
 from tenure.errors import Error
 
@@ -86,6 +88,44 @@ async def to_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) 
     """Awaits a blocking call, which runs on a worker thread with the caller's ``contextvars``."""
     context, bound = contextvars.copy_context(), functools.partial(call, *args, **kwargs)
     return await asyncio.wrap_future(_pool.submit(lambda: context.run(bound)))
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Returns the loop that is running on this thread, if any."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def await_on(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[T]) -> T:
+    """Awaits on ``loop``, from another thread. Blocks until there is a result."""
+
+    async def wait() -> T:
+        return await awaitable
+
+    waiting = wait()
+    try:
+        return asyncio.run_coroutine_threadsafe(waiting, loop).result()
+    except RuntimeError:
+        # A closed loop has started neither coroutine.
+        for coroutine in (waiting, awaitable):
+            if inspect.iscoroutine(coroutine):
+                coroutine.close()
+        raise
+
+
+def awaited_on(loop: asyncio.AbstractEventLoop, callback: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps a callback that other threads call. If it returns an awaitable, ``loop`` awaits that.
+
+    Only the result shows this: a lambda or a decorator can hide a coroutine function.
+    """
+
+    def call(*arguments: object) -> Any:
+        result = call_awaitable(callback, *arguments)
+        return await_on(loop, result) if inspect.isawaitable(result) else result
+
+    return call
 
 
 async def open_in_thread(open_: Callable[[], T], close: Callable[[T], object]) -> T:

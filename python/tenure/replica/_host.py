@@ -18,7 +18,7 @@ from typing import Any
 
 from tenure import _core
 from tenure._arguments.settings import GROUP_NAMES, milliseconds, unique_fields
-from tenure._base.deferred import check_function, check_result
+from tenure._base.deferred import call, check_function
 from tenure._locks.grant import BaseNode
 from tenure._runtime.log import log
 from tenure._runtime.runner import EXIT_TIMEOUT_S, CallRunner
@@ -141,10 +141,7 @@ class HostRunner:
         raise NotImplementedError
 
     def _call(self, method: str, *arguments: object) -> Any:
-        function = getattr(self._host, method)
-        result = function(*arguments)
-        check_result("call", function, result)
-        return result
+        return call(getattr(self._host, method), *arguments)
 
     def serve(self, number: int, method: str, arguments: str) -> None:
         """Executes a call and reports its result, even if the callback raises."""

@@ -120,14 +120,22 @@ impl Orchestrator {
     /// revision, if `expected` does not match, or [`Status::Exists`] if it is `Some(0)`;
     /// [`Status::NotFound`] if the schedule to replace does not exist.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
-        self.core()?;
-        // Validate the schedule here. An in-memory ledger has no log, so its operations skip the
-        // validation that log entries get.
-        schedule.validate()?;
-        self.check_lock(schedule)?;
+        // An in-memory ledger has no log, so its operations skip the validation that log entries
+        // get.
+        self.validate(schedule)?;
         let revision = self.write(schedule, expected)?;
         self.warn_if_no_eligible_worker(schedule);
         Ok(revision)
+    }
+
+    /// Applies the checks of [`Orchestrator::put`] that need no ledger. Does not block.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`], naming the field.
+    pub fn validate(&self, schedule: &Schedule) -> Result<()> {
+        self.core()?;
+        schedule.validate()?;
+        self.check_lock(schedule)
     }
 
     /// Logs a warning if no registered worker can execute the schedule, for example because a task

@@ -1,0 +1,173 @@
+"""A worker declares its schedules, and is configured like the command."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import queue
+
+import pytest
+
+import tenure
+import tenure.aio
+from certs import CertificateAuthority
+from cluster import PATIENT, free_address
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+
+def write_settings(path, settings):
+    path.write_text("".join(f"{name} = {value}\n" for name, value in settings.items()))
+    return path
+
+
+class Site:
+    """A member with TLS that is not yet running, and the settings file of its client `app`."""
+
+    def __init__(self, directory):
+        self.address, self.ca = free_address(), CertificateAuthority(directory / "certs")
+        self.config = write_settings(directory / "app.conf", self.ca.client("app"))
+        self._data_dir = directory / "a"
+
+    @contextlib.contextmanager
+    def running(self):
+        settings = {"data_dir": self._data_dir, "listen": self.address, **self.ca.member("a")}
+        with tenure.Node(node_id="a", peers={"a": self.address}, **settings, **PATIENT) as node:
+            node.wait_ready(timeout=LIMIT)
+            yield node
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = Site(tmp_path)
+    monkeypatch.setenv("TENURE_CONNECT", site.address)
+    monkeypatch.setenv("TENURE_CONFIG", str(site.config))
+    return site
+
+
+def logged(caplog, level, text):
+    return any(r.levelno == level and text in r.getMessage() for r in caplog.records)
+
+
+def schedule_ids(node):
+    with node.orchestrator() as orch:
+        return [schedule["definition"]["id"] for schedule in orch.schedules()]
+
+
+def test_both_apis_take_the_file_and_the_name_of_its_certificate(site):
+    async def lock():
+        async with tenure.aio.connect(**PATIENT) as node, node.lock("k"):
+            return (await node.holder("k")).node
+
+    with site.running(), tenure.connect(**PATIENT) as node, node.lock("other"):
+        assert node.holder("other").node == asyncio.run(lock()) == "app"
+
+
+def test_arguments_override_the_environment_and_the_file(member, tmp_path, monkeypatch):
+    dead = {"connect": free_address(), "node_id": "file"}
+    monkeypatch.setenv("TENURE_CONFIG", str(write_settings(tmp_path / "dead.conf", dead)))
+    live = write_settings(tmp_path / "live.conf", {"connect": member[1], "node_id": "live"})
+
+    def holder(*addresses, **options):
+        with tenure.connect(*addresses, **options, **PATIENT) as node, node.lock("k"):
+            return node.holder("k").node
+
+    assert holder(config=live) == "live"
+    assert holder(member[1], node_id="argument") == "argument"
+    monkeypatch.setenv("TENURE_CONNECT", member[1])
+    monkeypatch.setenv("TENURE_NODE_ID", "variable")
+    assert holder() == "file"
+
+
+def test_settings_of_a_member_or_a_server_are_ignored(member, tmp_path):
+    address = member[1]
+    settings = {"node_id": "a", "data_dir": tmp_path / "a", "listen": address, "connect": address}
+    settings |= {"failsafe_listen": address, "sentinel_listen": address}
+    config = write_settings(tmp_path / "a.conf", settings)
+    with tenure.connect(config=config, **PATIENT) as node, node.lock("k"):
+        assert node.holder("k").node != "a"
+
+
+def test_mistake_in_the_file_is_named(tmp_path):
+    config = write_settings(tmp_path / "app.conf", {"# A comment": "", "tls_crt": "app.pem"})
+    with pytest.raises(tenure.InvalidArgumentError, match=r"app.conf, line 2.*tls_cert"):
+        tenure.connect("127.0.0.1:1", config=config)
+    with pytest.raises(tenure.errors.IoError, match="missing"):
+        tenure.connect("127.0.0.1:1", config=tmp_path / "missing")
+
+
+def test_name_of_a_certificate_keeps_its_tick_while_no_worker_is_up(site):
+    ticks = queue.Queue()
+    with site.running():
+        with tenure.connect(**PATIENT) as node, node.orchestrator() as orch:
+            orch.task("work")(lambda task: ticks.put(task.tick))
+            orch.declare("s", "work", scope="each_node", every=1, misfire={"run_all": 1000})
+            ticks.get(timeout=LIMIT)
+            node.drain(timeout=LIMIT)
+            run = orch.run_now("s", target="app")
+        with tenure.connect(**PATIENT) as node, node.orchestrator() as orch:
+            orch.task("work")(print)
+            wait_until(lambda: orch.run(run)["state"] == "succeeded", "the waiting run")
+
+
+def test_declaration_is_checked_at_once_and_written_when_the_cluster_is_up(site, caplog):
+    ticks = queue.Queue()
+    with contextlib.ExitStack() as stack, tenure.connect() as node, node.orchestrator() as orch:
+        orch.task("work")(lambda task: ticks.put(task.params))
+        with pytest.raises(tenure.InvalidArgumentError, match="22-2"):
+            orch.declare("s", "work", cron="0 22-2 * * *")
+        orch.declare("s", "work", every=1, params="old")
+        orch.declare("s", "work", every=1, params="new")
+        wait_until(lambda: logged(caplog, logging.WARNING, "cannot write schedule s"))
+        stack.enter_context(site.running())
+        assert ticks.get(timeout=LIMIT) == "new"
+
+
+def test_script_that_only_declares_writes_its_schedules(site):
+    with site.running() as member:
+        with tenure.connect(**PATIENT) as node:
+            orch = node.orchestrator()
+            for name in "abc":
+                orch.declare(name, "work")
+            orch.declare("withdrawn", "work")
+            with contextlib.suppress(tenure.NotFoundError):
+                orch.remove("withdrawn")
+            node.close(timeout=LIMIT)
+        assert schedule_ids(member) == ["a", "b", "c"]
+
+
+def test_draining_worker_does_not_write_its_old_definition_later(site, caplog):
+    with tenure.connect(request_timeout=0.2) as node, node.orchestrator() as orch:
+        orch.declare("s", "work")
+        node.drain(timeout=LIMIT)
+        wait_until(lambda: logged(caplog, logging.WARNING, "schedule s was not written"))
+        with site.running() as member:
+            node.wait_ready(timeout=LIMIT)
+            assert schedule_ids(member) == []
+
+
+def test_refusal_is_logged_and_holds_up_no_other_schedule(site, caplog):
+    with site.running() as member:
+        member.admin.set_acl("admin * admin\napp app/* schedule\n")
+        with tenure.connect(**PATIENT) as node, node.orchestrator() as orch:
+            orch.declare("foreign", "work")
+            orch.declare("app/own", "work")
+            wait_until(lambda: logged(caplog, logging.ERROR, "cannot write schedule foreign"))
+            assert wait_until(lambda: schedule_ids(member)) == ["app/own"]
+
+
+@pytest.mark.parametrize("has_registered", [False, True])
+def test_idle_worker_without_permission_drains_at_once(site, has_registered):
+    with site.running() as member, tenure.connect(**PATIENT) as node:
+        orch, started = node.orchestrator(), queue.Queue()
+        if has_registered:
+            orch.task("work")(started.put)
+            orch.schedule("s", "work")
+            orch.run_now("s")
+            started.get(timeout=LIMIT)
+        member.admin.set_acl("admin * admin\napp * lock\n")
+        orch.task("other")(print)
+        # The test's own timeout would end a drain that waits.
+        node.drain(timeout=86_400)
