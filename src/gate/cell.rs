@@ -42,6 +42,14 @@ pub mod mode {
     pub const SHUT: u32 = 5;
     /// Permit for a write class that needs no lease.
     pub const EXEMPT: u32 = 6;
+    /// Like [`LOG_ONLY`], for a gate that would otherwise have the mode [`BOOTTIME`].
+    pub const LOG_ONLY_BOOTTIME: u32 = 7;
+
+    /// Returns whether writes without a lease are admitted and counted.
+    #[inline(always)]
+    pub fn is_log_only(mode: u32) -> bool {
+        matches!(mode, LOG_ONLY | LOG_ONLY_BOOTTIME)
+    }
 }
 
 /// Clock sources for deadline checks ([`GateCell::kind`]).

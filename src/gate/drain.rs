@@ -130,7 +130,7 @@ impl GateRef {
     /// Fails if the current mode admits untracked writes.
     fn check_writes_tracked(self) -> Result<()> {
         match self.fields().mode.load(SeqCst) {
-            mode::DISABLED | mode::LOG_ONLY => Err(Error::new(
+            mode::DISABLED | mode::LOG_ONLY | mode::LOG_ONLY_BOOTTIME => Err(Error::new(
                 Status::Unsafe,
                 "cannot wait for in-flight writes: the gate's mode does not track them; set the \
                  mode to block-write first",

@@ -345,18 +345,18 @@ impl Publisher {
     }
 
     pub(super) fn publish_mode(&self) {
-        let fields = self.cell.fields();
-        let cell_mode = match (self.shut_reason, self.mode) {
+        let cell_mode = |has_fast_path: bool| match (self.shut_reason, self.mode) {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
+            (_, GateMode::LogOnly) if has_fast_path => mode::LOG_ONLY_BOOTTIME,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
-            _ if self.needs_memory_fence || self.injected => mode::GENERAL,
-            _ => mode::BOOTTIME,
+            (_, GateMode::Block) if has_fast_path => mode::BOOTTIME,
+            (_, GateMode::Block) => mode::GENERAL,
         };
-        fields.mode.store(cell_mode, SeqCst);
+        let has_fast_path = !self.needs_memory_fence && !self.injected;
+        self.cell.fields().mode.store(cell_mode(has_fast_path), SeqCst);
         if let Some(shared) = self.owned_shared() {
-            let is_fast = cell_mode == mode::BOOTTIME;
-            shared.fields().mode.store(if is_fast { mode::GENERAL } else { cell_mode }, SeqCst);
+            shared.fields().mode.store(cell_mode(false), SeqCst);
         }
     }
 

@@ -52,16 +52,19 @@ pub(super) fn try_check(cell: GateRef) -> Option<u64> {
     let fields = cell.fields();
     match fields.mode.load(Relaxed) {
         mode::BOOTTIME => protocol::peek(fields, &fields.boottime, || boottime(fields)),
+        mode::LOG_ONLY_BOOTTIME => {
+            Some(protocol::peek(fields, &fields.boottime, || boottime(fields)).unwrap_or(0))
+        }
         mode::DISABLED => Some(0),
         _ => None,
     }
 }
 
-/// Admits a client write, if the gate is open and this thread has a slot of its own.
+/// Admits a client write, if the gate is open or only logs, and this thread has a slot of its own.
 #[inline(always)]
 pub(super) fn try_enter(cell: GateRef) -> Option<RawPermit> {
     match cell.fields().mode.load(Relaxed) {
-        mode::BOOTTIME => try_admit(cell),
+        mode::BOOTTIME | mode::LOG_ONLY_BOOTTIME => try_admit(cell),
         mode::DISABLED => Some(RawPermit::uncounted(cell, mode::DISABLED)),
         _ => None,
     }
@@ -72,8 +75,19 @@ fn try_admit(cell: GateRef) -> Option<RawPermit> {
     let fields = cell.fields();
     let (offset, counters) = region::own_counters(cell, fields.phase.load(Relaxed))?;
     let clock = || boottime(fields);
-    let epoch = protocol::admit(fields, &fields.boottime, SlotAccess::Own(counters), false, clock)?;
-    Some(RawPermit::counted(cell, epoch, offset, mode::BOOTTIME))
+    match protocol::admit(fields, &fields.boottime, SlotAccess::Own(counters), false, clock) {
+        // The two modes differ only for a write without a lease.
+        Some(epoch) => Some(RawPermit::counted(cell, epoch, offset, mode::BOOTTIME)),
+        None if mode::is_log_only(fields.mode.load(Relaxed)) => Some(pass(cell)),
+        None => None,
+    }
+}
+
+/// Admits a write that only the mode `log-only` allows.
+#[inline(always)]
+fn pass(cell: GateRef) -> RawPermit {
+    cell.fields().passed.fetch_add(1, Relaxed);
+    RawPermit::uncounted(cell, mode::LOG_ONLY)
 }
 
 /// Releases a permit and returns true, if its verdict is `Held` and this thread has taken it.
@@ -83,6 +97,7 @@ pub(super) fn try_finish(permit: &mut RawPermit) -> bool {
     let is_held = match permit.mode {
         mode::BOOTTIME => try_confirm(cell, permit).is_some(),
         mode::DISABLED => cell.fields().mode.load(Relaxed) == mode::DISABLED,
+        mode::LOG_ONLY => permit.slot == 0 && mode::is_log_only(cell.fields().mode.load(Relaxed)),
         _ => false,
     };
     if is_held {
@@ -145,9 +160,8 @@ pub(super) fn enter_slot(
     {
         return Ok(RawPermit::counted(cell, epoch, offset, cell_mode));
     }
-    if cell_mode == mode::LOG_ONLY {
-        fields.passed.fetch_add(1, Relaxed);
-        return Ok(RawPermit::uncounted(cell, mode::LOG_ONLY));
+    if mode::is_log_only(cell_mode) {
+        return Ok(pass(cell));
     }
     Err(reject(fields, class, denial_reason(fields)))
 }
@@ -162,7 +176,7 @@ fn enter_exempt(
     if !holds_lease {
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
-    if cell_mode == mode::LOG_ONLY {
+    if mode::is_log_only(cell_mode) {
         fields.passed.fetch_add(1, Relaxed);
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
@@ -212,7 +226,7 @@ pub(super) fn check(cell: GateRef) -> Result<u64, DenialReason> {
     if let Some(epoch) = peek(fields) {
         return Ok(epoch);
     }
-    if cell_mode == mode::LOG_ONLY { Ok(0) } else { Err(denial_reason(fields)) }
+    if mode::is_log_only(cell_mode) { Ok(0) } else { Err(denial_reason(fields)) }
 }
 
 /// Returns the verdict the write would get if it completed now, without releasing the permit.
@@ -226,7 +240,9 @@ fn compute_verdict(fields: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
     match fields.mode.load(Relaxed) {
         mode::WIPED | mode::SHUT => (Verdict::Uncertain, true),
         mode::DISABLED => (Verdict::Held, false),
-        mode::LOG_ONLY => (Verdict::Held, permit.slot != 0 && margin(fields, permit).is_none()),
+        mode::LOG_ONLY | mode::LOG_ONLY_BOOTTIME => {
+            (Verdict::Held, permit.slot != 0 && margin(fields, permit).is_none())
+        }
         _ if permit.mode == mode::EXEMPT || margin(fields, permit).is_some() => {
             (Verdict::Held, false)
         }
