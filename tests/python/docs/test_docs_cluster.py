@@ -107,13 +107,13 @@ def test_orchestrator_guide_moves_the_job_of_a_killed_client(tmp_path: Path) -> 
     (tmp_path / "server.py").write_text(examples("orchestrator-server")[0])
     steps = f"""
         touch log
-        {sys.executable} server.py a >> log & a=$!
-        {sys.executable} server.py b >> log & b=$!
+        {sys.executable} server.py >> log & a=$!
+        {sys.executable} server.py >> log & b=$!
         until grep -q "compacts" log && sleep 6; do sleep 0.2; done
-        first=$(tail -n 1 log | cut -c 1)
-        if [ $first = a ]; then killed=$a other=$b; else killed=$b other=$a; fi
+        first=$(tail -n 1 log | cut -d ' ' -f 1)
+        if [ $first = $a ]; then killed=$a other=$b; else killed=$b other=$a; fi
         kill -9 $killed
-        while [ "$(tail -n 1 log | cut -c 1)" = $first ]; do sleep 0.2; done
+        while [ "$(tail -n 1 log | cut -d ' ' -f 1)" = $first ]; do sleep 0.2; done
         kill $other; wait $other
         tenure schedule remove compact
         kill $(jobs -p) || true

@@ -45,7 +45,7 @@ def server_script(work):
     """Returns the guide's `server.py`, with a job that runs only on request and does ``work``."""
     (text,) = examples("orchestrator-server")
     job = f'print("report started", flush=True); {work}; print("report finished", flush=True)  #'
-    text = replace(replace(text, 'print(name, "compacts', job), "every=5, ", "")
+    text = replace(replace(text, 'print(os.getpid(), "compacts', job), "every=5, ", "")
     return "import subprocess, time\n" + replace(text, '"compact"', '"report"')
 
 
@@ -55,7 +55,7 @@ class Site:
         host, port = self.address.split(":")
         if name == "script":
             (directory / "server.py").write_text(server_script(f"time.sleep({job_s})"))
-            command = ["server.py", "a"]
+            command = ["server.py"]
         else:
             pytest.importorskip("fastapi" if name == "uvicorn" else name)
             is_gunicorn = name == "gunicorn"
@@ -64,7 +64,7 @@ class Site:
                 if is_gunicorn
                 else examples("orchestrator-uvicorn")
             )
-            recipe = replace(replace(recipe, "(120)", f"({job_s})"), 'cron="*/5 * * * *", ', "")
+            recipe = replace(replace(recipe, "(120)", f"({job_s})"), ', cron="*/5 * * * *"', "")
             (directory / "gunicorn.conf.py").write_text(recipe)
             (directory / "site_.py").write_text(WSGI if is_gunicorn else recipe + FASTAPI)
             line = GUNICORN if is_gunicorn else UVICORN
@@ -154,8 +154,12 @@ def test_systemd_lets_a_job_and_its_program_finish(tmp_path):
         binds = [f"--bind={app}:/opt/app", f"--bind-ro={ROOT}"]
         with contextlib.closing(Container("jobs", network, tmp_path, *binds)) as machine:
             machine.run(f"""
-                export PATH={sys.prefix}/bin:$PATH TENURE_CONNECT=127.0.0.1:7001
-                tenure node --dev 2>/dev/null &
+                export PATH={sys.prefix}/bin:$PATH TENURE_CONNECT=db1:7001
+                echo 127.0.0.1 db1 db2 db3 >/etc/hosts
+                tenure cert init db1 --clients app --dir /etc/tenure
+                tenure node --config /etc/tenure/db1.conf --data-dir /var/lib/tenure \\
+                  --listen 127.0.0.1:7001 --peers db1=db1:7001 2>/dev/null &
+                export TENURE_CONFIG=/etc/tenure/app.conf
                 tenure status --wait
                 cp /opt/app/jobs.service /etc/systemd/system
                 systemctl start jobs

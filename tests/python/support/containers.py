@@ -1,4 +1,4 @@
-"""Machines that boot systemd, each on a private copy of this machine's files. They need root."""
+"""Machines, each on a private copy of this machine's files. They need root."""
 
 from __future__ import annotations
 
@@ -19,10 +19,49 @@ rm -f root/etc/hostname
 exec systemd-nspawn --quiet --directory=root --register=no --keep-unit --link-journal=no \
   --console=passive --boot "${@:2}" systemd.unit=basic.target
 """
+PRIVATE_DIRECTORIES = """
+mount -t tmpfs none "$1" && cd "$1" && hostname "$2"
+for directory in /etc /usr/local/bin /var/lib; do
+  mkdir -p upper$directory work$directory
+  mount -t overlay none -o lowerdir=$directory,upperdir=upper$directory,workdir=work$directory \\
+    $directory
+done
+exec bash
+"""
 
 
-class Container:
-    """A machine called ``name``, with a root shell that keeps its variables between scripts."""
+class Shell:
+    """A root shell on a machine, which keeps its variables between scripts."""
+
+    _shell: Program
+
+    def run(self, script: str) -> str:
+        """Runs a script in the shell, and returns its output. No command may fail."""
+        self._shell.send(f"set -e; eval {shlex.quote(script)} </dev/null 2>&1; echo; echo DONE")
+        lines, deadline = [], time.monotonic() + 2 * LIMIT
+        while (line := self._shell.line(2 * LIMIT)) != "DONE":
+            print(line)
+            assert time.monotonic() < deadline, script
+            lines.append(line)
+        return "\n".join(lines)
+
+
+class Machine(Shell):
+    """A machine without systemd. It has its own name, network, settings and data."""
+
+    def __init__(self, name: str, network: Network, directory: Path) -> None:
+        self.address, inside = network.add(name)
+        (mount := directory / name).mkdir()
+        script = ["bash", "-ec", PRIVATE_DIRECTORIES, "boot", str(mount), name]
+        self._shell = Program([*inside, "unshare", "--mount", "--uts", *script])
+        self.pid = self._shell.process.pid
+
+    def close(self) -> None:
+        self._shell.kill()
+
+
+class Container(Shell):
+    """A machine that boots systemd."""
 
     def __init__(self, name: str, network: Network, directory: Path, *options: str) -> None:
         self.address, _ = network.add(name)
@@ -58,16 +97,6 @@ class Container:
                 ):
                     return child
         return None
-
-    def run(self, script: str) -> str:
-        """Runs a script in the shell, and returns its output. No command may fail."""
-        self._shell.send(f"set -e; eval {shlex.quote(script)} </dev/null 2>&1; echo; echo DONE")
-        lines, deadline = [], time.monotonic() + 2 * LIMIT
-        while (line := self._shell.line(2 * LIMIT)) != "DONE":
-            print(line)
-            assert time.monotonic() < deadline, script
-            lines.append(line)
-        return "\n".join(lines)
 
     def close(self) -> None:
         subprocess.run(["kill", "-KILL", self._pid], check=False)
