@@ -73,7 +73,7 @@ fix: ## format the sources and regenerate the generated files
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \
 	  statements::tests::docs_list_every_table_and_column
 
-bench: ## print one JSON line per result; SUITE=gate,lock (see docs/reference/performance.md)
+bench: ## print one JSON line per result; SUITE=gate,lock (see bench/README.md)
 	@$(SETUP) native >&2
 	@$(PY) bench/run.py --profile $(or $(PROFILE),dist) --suite $(SUITE)
 

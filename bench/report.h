@@ -1,4 +1,4 @@
-// Result output for the C++ benchmarks. docs/reference/performance.md describes the format.
+// Result output for the C++ benchmarks. bench/README.md describes the format.
 #pragma once
 #include <algorithm>
 #include <cstdio>

@@ -1,4 +1,4 @@
-"""Result output for the Python benchmarks. docs/reference/performance.md describes the format."""
+"""Result output for the Python benchmarks. bench/README.md describes the format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Builds and runs the benchmarks. See docs/reference/performance.md for the suites and output.
+"""Builds and runs the benchmarks. README.md describes the suites and the output.
 
 Standard output carries one JSON line per result; everything else goes to standard error.
 """

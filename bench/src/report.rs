@@ -1,4 +1,4 @@
-//! Result output for the Rust benchmarks. docs/reference/performance.md describes the format.
+//! Result output for the Rust benchmarks. bench/README.md describes the format.
 
 /// The label and the value that a result is compared with, if any.
 pub type Reference<'a> = Option<(&'a str, f64)>;
