@@ -207,8 +207,8 @@ class Build:
     """The artifacts of one cargo profile."""
 
     def __init__(self, profile: str) -> None:
-        self.profile = "dist-shared" if profile == "dist" else profile
-        self.folder = "debug" if profile == "dev" else self.profile
+        self.profile = profile
+        self.folder = "debug" if profile == "dev" else profile
         self.cargo_dir = TARGET / self.folder
         self.out = TARGET / "bench" / self.folder
         self.commands: dict[str, list[str | Path]] = {
@@ -263,10 +263,7 @@ class Build:
             selection = dict.fromkeys(arg for name in names for arg in CARGO_ARTIFACTS[name])
             args = ["--profile", self.profile, *selection]
         log(f"cargo build {' '.join(args)}")
-        cargo = ["cargo", "build", *args]
-        if self.profile == "dist-shared":
-            cargo = ["env", f"RUSTC_WRAPPER={ROOT}/scripts/release/rustc.sh", *cargo]
-        execute("scripts/progress.sh", *cargo)
+        execute("scripts/progress.sh", "cargo", "build", *args)
 
     def build_kvgate(self) -> None:
         execute("scripts/server.sh", self.folder)

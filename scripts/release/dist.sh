@@ -17,7 +17,7 @@ out=$work/out
 scratch=$work/scratch
 umask 022
 # The cargo profile of each of the two builds.
-declare -A profiles=([full]=${profile/#dist/dist-shared} [minimal]=${profile/#dist/dist-minimal})
+declare -A profiles=([full]=$profile [minimal]=${profile/#dist/dist-minimal})
 
 manifest_value() { sed -n "s/^$1 = \"\(.*\)\"/\1/p" Cargo.toml; }
 version=$(manifest_value version)
@@ -58,10 +58,8 @@ build_source() {
 
 # Runs cargo or maturin for the build `full` or `minimal`. Usage: compile BUILD COMMAND...
 compile() {
-  local wrapper=''
-  [ "${profiles[$1]}" != dist-shared ] || wrapper=$PWD/scripts/release/rustc.sh
   # The C dependencies track this variable, so every commit would recompile them and the core.
-  env -u SOURCE_DATE_EPOCH RUSTC_WRAPPER="$wrapper" scripts/progress.sh "${@:2}" --locked \
+  env -u SOURCE_DATE_EPOCH scripts/progress.sh "${@:2}" --locked \
     --profile "${profiles[$1]}" --target-dir "$work/$1"
 }
 
