@@ -136,7 +136,7 @@ def test_group_with_default_snapshots_restarts_after_a_power_failure(start_group
 def test_cold_start_prefers_a_snapshot_to_servers_that_never_saved(start_group):
     group = start_group(*SNAPSHOTS)
     primary = group.write("SET", "k", "saved")
-    group.call(primary, "SAVE")
+    group.save(primary)
     group.write("SET", "later", "v")
     group.kill(*NAMES)
     for name in NAMES:

@@ -52,7 +52,7 @@ def test_forked_child_saves_the_epoch_and_leaves_the_gate_open(start_group, comm
     group = start_group(*options)
     primary = group.write("SET", "k", "saved")
     before = epoch(group, primary)
-    wait_for(lambda: group.call(primary, command), command)
+    group.save(primary, command)
     wait_for_persistence(group, primary)
     group.write("SET", "other", "after the fork")
 
@@ -72,7 +72,7 @@ def test_server_restarts_while_its_snapshot_child_is_alive(start_group):
     group = start_group(layout=Layout.INSIDE_EACH_SERVER)
     primary = group.write("SET", "k", "v")
     group.call(primary, "CONFIG", "SET", "rdb-key-save-delay", 600_000_000)
-    wait_for(lambda: group.call(primary, "BGSAVE"), "BGSAVE")
+    group.save(primary, "BGSAVE")
     pid = group.processes[primary].pid
     (child,) = map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
     try:

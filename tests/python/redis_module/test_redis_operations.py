@@ -177,7 +177,7 @@ def test_load_at_run_time_changes_nothing_unless_it_can_register(start_group, tm
 def test_primary_switches_over_before_its_final_snapshot(start_group):
     group = start_group(*SNAPSHOTS)
     primary = group.write("SET", "k", "v")
-    group.call(primary, "SAVE")
+    group.save(primary)
     assert group.wait_converged() == primary
     with sticky_client(group) as client:
         client.wait_for_writes()

@@ -350,7 +350,14 @@ class RedisGroup:
     def fail_disk(self, name: str) -> None:
         """Makes a server that saves snapshots reject writes, until it restarts."""
         self.wipe(name)
-        wait_for(lambda: self.call(name, "BGSAVE"), "BGSAVE")
+        self.save(name, "BGSAVE")
+
+    def save(self, name: str, command: str = "SAVE") -> None:
+        """Sends a command that saves the data, once the server accepts it.
+
+        A server rejects it while a child is still saving, as for a replica's first sync.
+        """
+        wait_for(lambda: self.call(name, command), command)
 
     def switch_over(self, to: str) -> None:
         """Requests a switchover, and repeats a rejected request. Sentinel ignores ``to``."""
