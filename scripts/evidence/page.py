@@ -10,7 +10,18 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-from results import NIGHTLY, RELEASE, ROOT, WHOLE_PART, Result, load, merge, ranges, save
+from results import (
+    NIGHTLY,
+    RELEASE,
+    ROOT,
+    WHOLE_PART,
+    Result,
+    load,
+    merge,
+    ranges,
+    save,
+    swept_seeds,
+)
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -30,6 +41,7 @@ INTRODUCTION = """\
 This page is written at each release. It gives the results of the release run and of the nightly
 search, the failures that are open, and what checks each guarantee. The names in code font are
 [parts](testing.md#tiers) of `make test-all`, and their checks.
+A seed that both runs have used is counted once.
 [Testing](testing.md#recording-the-evidence) explains how the page is made.
 """
 FAILURES_INTRODUCTION = """\
@@ -68,14 +80,33 @@ def latest(results: Iterable[Result]) -> list[Result]:
     return list({(result.part, result.check): result for result in results}.values())
 
 
+def distinct_seeds(sweeps: list[range]) -> int:
+    """Counts each seed once, however many of the sweeps have run it."""
+    count = end = 0
+    for sweep in sorted(sweeps, key=lambda sweep: sweep.start):
+        count += len(range(max(sweep.start, end), sweep.stop))
+        end = max(end, sweep.stop)
+    return count
+
+
+def check_extent(results: list[Result]) -> str:
+    """Describes the last release run and the last nightly run of one check."""
+    runs = list({result.run: result for result in results}.values())
+    sweeps = [sweep for result in runs if (sweep := swept_seeds(result.extent))]
+    if not sweeps:
+        return "; ".join(dict.fromkeys(result.extent for result in runs))
+    count = distinct_seeds(sweeps)
+    return f"{count:,} seed{'' if count == 1 else 's'}"
+
+
 def extent(results: list[Result], unit: str | None) -> str:
     """Says how much has run. With a unit, the checks are counted instead of described."""
     if unit is None and all(result.extent for result in results):
-        runs = (latest(r for r in results if r.run == run) for run in (RELEASE, NIGHTLY))
-        sweeps = [result for run in runs for result in run]
-        if len(latest(sweeps)) == 1:
-            return "; ".join(result.extent for result in sweeps)
-        return "; ".join(f"`{r.check}`: {r.extent.partition(' from ')[0]}" for r in sweeps)
+        checks = dict.fromkeys(result.check for result in results)
+        extents = {c: check_extent([r for r in results if r.check == c]) for c in checks}
+        if len(extents) == 1:
+            return "".join(extents.values())
+        return "; ".join(f"`{check}`: {text}" for check, text in extents.items())
     count = sum(result.passed + result.failed for result in latest(results))
     return f"{count:,} {unit or 'tests'}" if count else ""
 

@@ -86,6 +86,15 @@ def ranges(seeds: str) -> list[range]:
     return [range(*map(int, text.split(".."))) for text in seeds.split()]
 
 
+def swept_seeds(extent: str) -> range | None:
+    """Returns the seeds that have run, if `Result.extent` is that of a sweep."""
+    match = re.match(r"([\d,]+) seeds? from (\d+)", extent)
+    if match is None:
+        return None
+    first = int(match[2])
+    return range(first, first + int(match[1].replace(",", "")))
+
+
 def load(path: Path) -> list[Result]:
     """Reads a file of results. A missing file has none."""
     if not path.exists():
@@ -165,8 +174,8 @@ def read_log(log: str, part: str, revision: str) -> Iterator[Result]:
     for outcome, check, text in re.findall(line, log, re.M):
         passed, failed = int(outcome == "passed"), int(outcome == "failed")
         extent, _, seeds = text.partition("; failed: ")
-        if not seeds and (sweep := re.match(r"([\d,]+) seeds? from (\d+)", extent)):
-            seeds = f"{sweep[2]}..{int(sweep[2]) + int(sweep[1].replace(',', ''))}"
+        if not seeds and (sweep := swept_seeds(extent)):
+            seeds = f"{sweep.start}..{sweep.stop}"
         yield Result(part, check, revision, passed, failed, extent=extent, seeds=seeds)
 
 

@@ -128,4 +128,4 @@ def test_page_keeps_the_nightly_result_beside_that_of_the_release(project):
     page = project.page()
     assert f"| `sim` | `SEED=7` | `{nightly}` | passed |" in page
     assert f"| `sim` | `SEED=1` | `{released}` | passed |" in page
-    assert "| 9 seeds from 1; 5,000 seeds from 7 |" in page
+    assert "| 5,006 seeds |" in page
