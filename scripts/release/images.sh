@@ -1,9 +1,9 @@
 #!/bin/bash
 # Adds the x86-64 images and the Helm chart to dist/, which must have the tarball.
-# Usage: images.sh VERSION (needs podman and helm)
+# It needs podman and helm.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-version=$1
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 tar -xzf "dist/tenure-$version-x86_64-linux-gnu.tar.gz" -C "$context" --strip-components=1
