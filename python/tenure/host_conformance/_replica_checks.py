@@ -374,9 +374,10 @@ def detached_replica(bed: Testbed, history: History) -> None:
     """A replica detaches while records are on their way to it. The records then arrive."""
     history.write()
     with bed.without_failover("g1"):
-        # The replica must stay in sync, so that the status shows when it has reported.
-        bed.alter("g1", lag_limit=NO_LIMIT_S)
         end = bed.wait_replicated("g1")
+        # The replica must stay in sync, so that the status shows when it has reported. From here
+        # on, routine reports are minutes apart.
+        bed.alter("g1", lag_limit=NO_LIMIT_S)
         primary = bed.wait_healthy("g1")["primary"]
         name = bed.other_than(primary)
         bed.network.hold()
