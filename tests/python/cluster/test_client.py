@@ -131,6 +131,7 @@ def test_responses_larger_than_a_frame_arrive_complete(tmp_path):
                 for wait in queue:
                     wait.cancel()
                 await asyncio.gather(*queue, return_exceptions=True)
+                await client.close(timeout=LIMIT)
 
     with Cluster(tmp_path, 1, max_waiters_per_key=waits, **settings) as cluster:
         asyncio.run(fill(cluster.addresses[0]))
