@@ -264,7 +264,7 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
     Other clients are unaffected.
     """
     with (
-        Cluster(tmp_path, 1, net_bytes=4 << 20, **PATIENT) as cluster,
+        Cluster(tmp_path, 1, net_bytes=1 << 20, **PATIENT) as cluster,
         tenure.connect(cluster[0].address, **PATIENT) as other,
     ):
         other.wait_ready(timeout=LIMIT)
@@ -276,17 +276,14 @@ def test_unread_responses_are_bounded_across_clients(tmp_path: Path) -> None:
             )
         ]
         before = memory(cluster[0].process.pid)
-        greedy: list[wire.RawConnection] = []
-
-        def is_closed_after_another_client() -> bool:
-            # Once its socket buffer is full, a connection holds part of one 2 MB response.
-            greedy.append(wire.RawConnection(cluster[0].address, f"greedy-{len(greedy)}"))
+        # Once its socket buffer is full, a connection holds part of one page of 0.5 MB. Clients
+        # take turns, so more of them would only delay that.
+        greedy = [wire.RawConnection(cluster[0].address, f"greedy-{n}") for n in range(6)]
+        for raw in greedy:
             with contextlib.suppress(OSError):
                 for _ in range(20):
-                    greedy[-1].send(wire.chunked_locks_request("lock-"))
-            return cluster[0].view()["net"]["rejected"].get("Busy", 0) > 0
-
-        wait_until(is_closed_after_another_client, "some of them are closed")
+                    raw.send(wire.chunked_locks_request("lock-"))
+        wait_until(lambda: cluster[0].view()["net"]["rejected"].get("Busy"), "a closed connection")
         assert memory(cluster[0].process.pid) < before + 100_000_000
         assert all(grant.held for grant in kept)
         # On a busy machine, a request's result may be discarded before the retry arrives.
