@@ -13,11 +13,11 @@ LOCK_PAIR_MAX = 3_100
 """Instruction budget for one uncontended in-memory acquire and release, including the C caller."""
 GUARDED_WRITE_MAX = {
     ("block-write", "leased"): 210,
-    ("block-write", "unleased"): 700,
+    ("block-write", "unleased"): 330,
     ("log-only", "leased"): 210,
-    ("log-only", "unleased"): 210,
-    ("disabled", "leased"): 210,
-    ("disabled", "unleased"): 210,
+    ("log-only", "unleased"): 170,
+    ("disabled", "leased"): 105,
+    ("disabled", "unleased"): 105,
 }
 """Instruction budgets for one enter and finish, or one rejection, by the gate's mode and lease.
 
