@@ -277,7 +277,9 @@ def main(kind: type[Store], arguments: Sequence[str] | None = None) -> None:
     # A primary switches over when the node closes, so its replicas must still be served then.
     with tenure.connect(node_id=options.name, **settings) as node:
         store.join(node, options.advertise or f"{host}:{listener.getsockname()[1]}")
-        stopping.wait()
+        # In an endless wait, Python would miss a signal that another thread receives.
+        while not stopping.is_set():
+            time.sleep(0.1)
 
 
 if __name__ == "__main__":

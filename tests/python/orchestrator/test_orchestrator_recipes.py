@@ -46,7 +46,7 @@ def server_script(work):
     (text,) = examples("orchestrator-server")
     job = f'print("report started", flush=True); {work}; print("report finished", flush=True)  #'
     text = replace(replace(text, 'print(os.getpid(), "compacts', job), "every=5, ", "")
-    return "import subprocess, time\n" + replace(text, '"compact"', '"report"')
+    return "import subprocess\n" + replace(text, '"compact"', '"report"')
 
 
 class Site:
@@ -121,6 +121,15 @@ def test_running_job_survives_a_deployment(start, service, admin, tmp_path, name
         start_report(admin, site)
     else:
         assert "Traceback" not in site.program.wait().err
+
+
+def test_script_stops_if_another_thread_receives_the_signal(start, service, admin):
+    script = server_script("signal.raise_signal(signal.SIGTERM)")
+    program = start(script, env={"TENURE_CONNECT": service.address})
+    wait_until(lambda: list(admin.schedules()), "the schedule")
+    admin.run_now("report")
+    result = program.wait()
+    assert (result.code, result.out) == (0, "report started\nreport finished\n")
 
 
 @slow
