@@ -11,8 +11,8 @@ use super::scenario::{FOREVER, LOSSLESS, SECOND, UNBOUNDED, one_group, spec};
 use super::{migrate, step_of};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    GroupConfig, MigrationStep, PromiseUse, ReplicaChange, ReplicaId, ReplicationCommand,
-    ReplicationRejection,
+    GroupConfig, GroupPhase, MigrationStep, PromiseUse, ReplicaChange, ReplicaId,
+    ReplicationCommand, ReplicationRejection,
 };
 use crate::ledger::{Outcome, Restore};
 use crate::replication::ReplicationOptions;
@@ -300,6 +300,27 @@ fn primary_whose_lease_barely_covers_its_round_trip_is_replaced() {
         assert!(c.checks.events.len() <= 3, "{delay_ms}: {:?}", c.checks.events);
         c.start_writers(50_000);
         c.await_acknowledgement(SECOND);
+    }
+}
+
+/// Its promotion has made its log the furthest, so it would win each election that it is in time
+/// for. A primary that has served may have acknowledged writes, and keeps its rank.
+#[test]
+fn winner_whose_lease_ends_before_its_gate_opens_has_failed() {
+    for has_served in [false, true] {
+        let mut c = one_group(3, Async);
+        c.alter(GroupConfig::new().lease_ttl(Duration::from_millis(2_500)));
+        c.machines[1].ledger_delay_us = if has_served { 0 } else { 450_000 };
+        c.start_writers(100_000);
+        c.run_for(5 * SECOND);
+        c.kill(0);
+        c.run_until("a winner", 10 * SECOND, |c| matches!(c.group().phase, GroupPhase::Elected(_)));
+        c.run_for(if has_served { 5 * SECOND } else { 0 });
+        c.machines[1].ledger_delay_us = 1_200_000;
+        c.run_until("its promotion", 10 * SECOND, |c| c.group().is_last_primary("n2"));
+        c.run_until("an election", 10 * SECOND, |c| c.group().phase == GroupPhase::Electing);
+        assert_eq!(c.group().has_failed("n2"), !has_served);
+        c.await_acknowledgement(if has_served { 60 * SECOND } else { 20 * SECOND });
     }
 }
 

@@ -86,6 +86,9 @@ impl TableChange<'_> {
             }
         } else if group.primary_fault.is_some() {
             group.record_primary_failure(FailureKind::Interrupted, self.now);
+        } else if !is_ledger_slow && self.progress(id).was_too_slow_to_serve(&group) {
+            // Its promotion has made its log the furthest, so it would win every election.
+            group.record_primary_failure(FailureKind::Unable(1), self.now);
         }
         self.progress(id).replicas.values_mut().for_each(|report| report.is_detached = false);
         self.set_phase(group, GroupPhase::Electing);

@@ -245,6 +245,13 @@ impl GroupProgress {
         self.history.last().is_some_and(|(_, written)| Token(written.epoch) == epoch)
     }
 
+    /// Returns whether the last primary has a slow connection, and has never opened its gate.
+    pub(super) fn was_too_slow_to_serve(&self, group: &GroupRow) -> bool {
+        let Some(promotion) = &group.last_promotion else { return false };
+        self.replicas.get(&promotion.node).is_some_and(|report| report.is_ledger_slow)
+            && !self.has_opened_gate(promotion.epoch)
+    }
+
     /// Raises the floor to `position`, but keeps it from covering records that nobody would miss.
     pub(super) fn move_floor(&mut self, position: Option<LogPosition>) {
         self.floor = self.floor.max(position).map(|floor| self.epochs.trim(floor));
