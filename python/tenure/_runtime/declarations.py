@@ -30,7 +30,8 @@ class Declarations:
         self._core = core
         self._pid = os.getpid()
         self._stopping = Flag()
-        self._lock = native("allocate_lock")()
+        # Re-entrant, because a signal handler may interrupt a call and make another.
+        self._lock = native("RLock")()
         self._pending: dict[str, _Declaration] = {}
         self._writing: tuple[str, Flag] | None = None
         """The schedule that is being written, and a flag for the end of that write."""

@@ -171,3 +171,28 @@ def test_idle_worker_without_permission_drains_at_once(site, has_registered):
         orch.task("other")(print)
         # The test's own timeout would end a drain that waits.
         node.drain(timeout=86_400)
+
+
+INTERRUPTED = """
+import signal, sys, threading, tenure
+from tenure._runtime import declarations
+
+def interrupt_once(*arguments, start=declarations.start):
+    declarations.start = start
+    signal.raise_signal(signal.SIGUSR1)
+    start(*arguments)
+
+with tenure.connect(sys.argv[1], request_timeout=60) as node, node.orchestrator() as orch:
+    ran = {name: threading.Event() for name in ("main", "handler")}
+    orch.task("work")(lambda task: ran[task.schedule].set())
+    signal.signal(signal.SIGUSR1, lambda *_: orch.declare("handler", "work", every=1))
+    declarations.start = interrupt_once
+    orch.declare("main", "work", every=1)
+    for event in ran.values():
+        event.wait()
+"""
+
+
+def test_signal_handler_may_declare_while_it_interrupts_a_declaration(program, member):
+    result = program(INTERRUPTED, member[1])
+    assert result.returncode == 0, result.stderr
