@@ -117,9 +117,9 @@ impl Member {
             StorageState::Empty => false,
             StorageState::Corrupted => true,
             StorageState::Log(log) => {
-                // Entries before the log's start are covered by a snapshot. If the purge failed,
-                // they are also still in the log.
-                at.index < log.first_index()
+                // Entries before the log's start are covered by a snapshot. After a crash, an
+                // installed snapshot may also reach beyond the log, because the purge was lost.
+                at.index < log.first_index().max(self.snapshot)
                     || (at.index < log.durable_state().end && log.position(at.index) == Some(at))
             }
         }
@@ -241,6 +241,7 @@ impl RaftChecker {
             "{name} purged up to {}, beyond its snapshot at {snapshot}",
             durable.purged
         );
+        member.snapshot = snapshot;
         self.check_no_committed_entry_lost(name);
         if let Some(entries) = log.entries(start) {
             self.check_log_matching(name, None, &entries);

@@ -476,5 +476,12 @@ fn detects_snapshot_lost_in_crash() {
 fn detects_committed_entry_lost_in_crash() {
     let mut fixture = RaftFixture::new();
     fixture.logs[0].truncate(5);
-    fixture.crash(0, 0);
+    fixture.crash(0, 5);
+}
+
+#[test]
+fn snapshot_keeps_committed_entries_that_the_log_lacks_after_a_crash() {
+    let mut fixture = RaftFixture::new();
+    fixture.logs[0].truncate(3);
+    fixture.crash(0, 6);
 }
