@@ -245,7 +245,7 @@ impl GroupProgress {
         self.history.last().is_some_and(|(_, written)| Token(written.epoch) == epoch)
     }
 
-    /// Returns whether the last primary has a slow connection, and has never opened its gate.
+    /// Returns whether the last primary has a slow connection, and has not reported an open gate.
     pub(super) fn was_too_slow_to_serve(&self, group: &GroupRow) -> bool {
         let Some(promotion) = &group.last_promotion else { return false };
         self.replicas.get(&promotion.node).is_some_and(|report| report.is_ledger_slow)
