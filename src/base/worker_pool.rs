@@ -17,14 +17,34 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// jobs would otherwise keep all the threads of a burst alive.
 const IDLE_MAX: usize = 8;
 
+/// What a thread does when it has no job.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum IdlePolicy {
+    /// It exits after [`IDLE_TIMEOUT`].
+    #[default]
+    ExitLater,
+    /// The same, unless it is the last thread.
+    KeepLast,
+    ExitAtOnce,
+}
+
 #[derive(Default)]
 struct PoolQueue {
     jobs: VecDeque<PoolJob>,
     idle: usize,
     threads: usize,
     stopped: bool,
-    /// If set, an idle thread exits at once instead of waiting for the next job.
-    retired: bool,
+    idle_policy: IdlePolicy,
+}
+
+impl PoolQueue {
+    fn is_closing(&self) -> bool {
+        self.stopped || self.idle_policy == IdlePolicy::ExitAtOnce
+    }
+
+    fn must_keep_thread(&self) -> bool {
+        self.idle_policy == IdlePolicy::KeepLast && self.threads == 1
+    }
 }
 
 /// A FIFO thread pool. Threads start on demand and exit after being idle for [`IDLE_TIMEOUT`].
@@ -105,15 +125,16 @@ impl WorkerPool {
                 continue;
             }
             let is_surplus = self.max_threads == usize::MAX && queue.idle >= IDLE_MAX;
-            if queue.stopped || queue.retired || is_surplus {
+            if queue.is_closing() || is_surplus {
                 break;
             }
             queue.idle += 1;
-            let is_idle = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped && !q.retired;
+            let is_idle = |q: &mut PoolQueue| q.jobs.is_empty() && !q.is_closing();
+            let timeout = if queue.must_keep_thread() { Duration::MAX } else { IDLE_TIMEOUT };
             drop(queue);
-            queue = self.changed.wait_while(&self.queue, IDLE_TIMEOUT, is_idle);
+            queue = self.changed.wait_while(&self.queue, timeout, is_idle);
             queue.idle -= 1;
-            if queue.jobs.is_empty() {
+            if queue.jobs.is_empty() && !queue.must_keep_thread() {
                 break;
             }
         }
@@ -122,10 +143,18 @@ impl WorkerPool {
         self.changed.notify_all();
     }
 
+    /// Keeps the last thread until the pool is retired or stopped.
+    ///
+    /// glibc keeps the memory that a job has freed in the arena of its thread, and a new thread may
+    /// get another arena. Large jobs on new threads would leave their peak memory in each of them.
+    pub fn keep_last_thread(&self) {
+        self.lock().idle_policy = IdlePolicy::KeepLast;
+    }
+
     /// Makes threads exit as soon as they are idle. Jobs are still accepted, so that cleanup can
     /// run after the pool's owner has closed.
     pub fn retire(&self) {
-        self.lock().retired = true;
+        self.lock().idle_policy = IdlePolicy::ExitAtOnce;
         self.changed.notify_all();
     }
 
@@ -171,6 +200,8 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+    use crate::base::simulated_machine::SimulatedMachine;
+    use crate::base::simulated_thread;
     use crate::waiting::{LIMIT, wait_until};
 
     fn assert_runs_job(pool: &Arc<WorkerPool>) {
@@ -218,6 +249,27 @@ mod tests {
         pool.retire();
         assert_runs_job(&pool);
         wait_until("no threads", || pool.lock().threads == 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_thread_outlasts_the_idle_timeout_only_on_request() {
+        simulated_thread::enable();
+        let machine = SimulatedMachine::new(1);
+        for is_kept in [false, true] {
+            let pool = WorkerPool::unbounded("test");
+            if is_kept {
+                pool.keep_last_thread();
+            }
+            for _ in 0..3 {
+                machine.enter(|| pool.submit(Box::new(|| {}))).unwrap();
+            }
+            assert_eq!(pool.lock().threads, 3);
+            tokio::time::sleep(10 * IDLE_TIMEOUT).await;
+            assert_eq!(pool.lock().threads, usize::from(is_kept));
+            pool.retire();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            assert_eq!(pool.lock().threads, 0);
+        }
     }
 
     #[test]

@@ -239,6 +239,11 @@ impl RunningMember {
         if !has_membership || !core.is_voter(core.raft_id) {
             drop(spawn(seeds::join(core.clone())));
         }
+        // Each snapshot is built from a copy of the state. Only `stop` ends the thread, so nothing
+        // may fail after this.
+        if let Some(workers) = &core.shared.workers {
+            workers.keep_last_thread();
+        }
         Ok(RunningMember { core, log_thread })
     }
 
