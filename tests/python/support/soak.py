@@ -40,6 +40,8 @@ MIN_COUNTS = {
 """Minimum counts for a valid run. A nearly idle run proves nothing."""
 WARM_UP = 1 / 3
 """Fraction of the samples that is ignored at the start, while caches fill and pools grow."""
+SNAPSHOT_BYTES = 1 << 16
+"""Memory levels off only after the first snapshots. By default, they would outlast the warm-up."""
 MIN_SAMPLES = 9
 """Minimum number of resource samples needed to detect growth after the warm-up."""
 
@@ -129,7 +131,9 @@ def soak(
     counts: Counter[str] = Counter()
     failures: list[str] = []
     with (
-        Cluster(root, 3, request_timeout=scaled(20.0), session_ttl=TTL) as cluster,
+        Cluster(
+            root, 3, request_timeout=scaled(20.0), session_ttl=TTL, snapshot_bytes=SNAPSHOT_BYTES
+        ) as cluster,
         contextlib.ExitStack() as stack,
     ):
         for member in cluster:
