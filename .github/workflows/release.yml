@@ -13,7 +13,8 @@ permissions:
 
 jobs:
   build:
-    runs-on: ubuntu-latest
+    # A standard runner promises only 14 GB of disk. CONTRIBUTING.md says what this job needs.
+    runs-on: ${{ vars.RELEASE_RUNNER || 'ubuntu-latest' }}
     # `make release` needs Debian and root.
     container:
       image: rust:1.95-bookworm
