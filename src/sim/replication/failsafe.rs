@@ -296,6 +296,8 @@ fn primary_whose_lease_barely_covers_its_round_trip_is_replaced() {
         c.switch_to(1);
         c.await_convergence();
         c.machines[1].ledger_delay_us = delay_ms * 1_000;
+        // An election that the same server wins again would take longer.
+        c.run_until("a successor", 5 * SECOND, |c| matches!(c.primary_of("g1"), Some(0 | 2)));
         c.run_for(40 * SECOND);
         assert!(c.checks.events.len() <= 3, "{delay_ms}: {:?}", c.checks.events);
         c.start_writers(50_000);
