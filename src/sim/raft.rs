@@ -468,10 +468,11 @@ impl RaftChecker {
             "{process} applied an entry that is not in its log, which starts at {start}: \
              {observed:?}"
         );
-        last_seen.committed = last_seen.committed.max(start.min(observed.committed));
         // A paused or stopped process may have accepted the leader's entries without writing them
-        // to its log yet.
-        while last_seen.committed < observed.committed
+        // to its log yet. Its log then lacks them, or still has the entries that they replace.
+        let committed = if is_running { observed.committed } else { observed.applied };
+        last_seen.committed = last_seen.committed.max(start.min(committed));
+        while last_seen.committed < committed
             && let Some(at) = log.position(last_seen.committed)
         {
             self.check_commit(process, at, leader_id(durable.vote.max(observed.vote)));
@@ -495,7 +496,7 @@ impl RaftChecker {
             let end = if log.position(at.index) == Some(at) {
                 at.index + 1
             } else {
-                durable.end.min(observed.committed)
+                durable.end.min(committed)
             };
             member.committed_end = member.committed_end.max(end);
         }

@@ -223,6 +223,21 @@ fn detects_conflicting_commits() {
     fixture.raft.check_process("a#1", &fixture.observed[0], true);
 }
 
+/// A power cut has stopped `a` after it accepted the leader's entry, and before it replaced its
+/// own.
+#[test]
+fn stopped_process_with_a_conflicting_tail_passes() {
+    let mut fixture = RaftFixture::new();
+    fixture.logs[0].put(1, 10..11);
+    fixture.logs[1..].iter().for_each(|log| log.put(2, 10..11));
+    for member in &mut fixture.observed {
+        (member.committed, member.end) = (11, 11);
+    }
+    fixture.raft.check_process("b#1", &fixture.observed[1], true);
+    fixture.raft.check_process("a#1", &fixture.observed[0], false);
+    fixture.crash(0, 0);
+}
+
 #[test]
 #[should_panic(
     expected = "a lost committed entry ObservedPosition { term: 1, leader: 1, index: 5 }"
