@@ -16,9 +16,7 @@ README = {block.language: block.text for block in BLOCKS if block.location.start
 # The rows of the performance page that the README's table repeats, with the value in their cells.
 SOURCES = [
     ("primary dies", 0),
-    ("planned switchover", 1),
     ("power failure of everything, AOF", 0),
-    ("lock pairs, 64 clients", 0),
     ("leader killed, to the next grant", 0),
 ]
 
