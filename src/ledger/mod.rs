@@ -52,7 +52,7 @@ mod snapshot;
 mod state;
 mod summary;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod view;
 mod watch_registry;
 

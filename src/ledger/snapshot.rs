@@ -42,7 +42,7 @@ struct SnapshotHeader {
 }
 
 #[derive(Debug, Encode, Decode)]
-enum SnapshotPart {
+pub(super) enum SnapshotPart {
     Sessions(Vec<SessionImage>),
     Records(Vec<LockRecordImage>),
     Delays(Vec<DelayImage>),
@@ -67,7 +67,7 @@ enum SnapshotPart {
 }
 
 #[derive(Debug, Encode, Decode)]
-struct SessionImage {
+pub(super) struct SessionImage {
     id: SessionId,
     liveness: u64,
     ttl: u32,

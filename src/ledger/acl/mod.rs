@@ -38,4 +38,6 @@ pub use op::{
 };
 pub(crate) use quotas::{Demand, check_quota_of, quota_of};
 pub use state::Acl;
+#[cfg(test)]
+pub(super) use state::AclImage;
 pub use table::{ACL_MAX, AclTable, Permission};

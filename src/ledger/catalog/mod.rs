@@ -62,6 +62,8 @@ pub use op::{
     CatalogBatches, CatalogChangeRow, CatalogObjects, CatalogOp, CatalogOutcome, CatalogQuery,
     CatalogQueryResult, CatalogRejection, CatalogStep, ObjectEdit,
 };
+#[cfg(test)]
+pub(super) use state::CatalogImage;
 pub use state::CatalogState;
 pub use table::CatalogTable;
 

@@ -19,5 +19,7 @@ mod tests;
 
 pub(crate) use op::check_tick;
 pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
+#[cfg(test)]
+pub(super) use state::ClaimImage;
 pub use state::Claims;
 pub(super) use state::JOBS_MAX;

@@ -13,5 +13,7 @@ mod state;
 mod tests;
 
 pub use op::{CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult};
+#[cfg(test)]
+pub(super) use state::GateImage;
 pub(super) use state::{CAMPAIGNS_MAX, RECORDS_MAX};
 pub use state::{GateCampaigns, HANDOVER_RECORD_MAX};

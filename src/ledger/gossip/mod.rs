@@ -17,6 +17,8 @@ pub use op::{
     GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipQuery, GossipRow,
     ParticipantStatus,
 };
+#[cfg(test)]
+pub(super) use state::GossipImage;
 pub use state::GossipRegistry;
 
 /// Maximum number of participants.

@@ -20,6 +20,8 @@ pub use entry::{
     HistoryRange, TIMELINES_MAX,
 };
 pub use state::History;
+#[cfg(test)]
+pub(super) use state::HistoryImage;
 
 /// The watch key for new history events. Watchers receive the latest event's sequence number in
 /// place of a fencing token.

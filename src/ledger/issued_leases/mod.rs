@@ -26,5 +26,7 @@ pub use op::{
     IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeasePage, IssuedLeaseQuery,
     RequiredLock,
 };
+#[cfg(test)]
+pub(super) use state::IssuedLeaseImage;
 pub use state::IssuedLeases;
 pub(super) use state::LEASES_MAX;

@@ -38,10 +38,12 @@ mod shard;
 mod state;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod topology;
 
 pub use super::acl::ClientKind;
+#[cfg(test)]
+pub(super) use backlog::{Sweep, Task};
 pub(crate) use group::command::SpecDifference;
 pub use group::election::UNSAFE_WAIT;
 pub use group::events::{EventSummary, GroupCounts, LeaseLapse};

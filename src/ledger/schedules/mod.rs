@@ -93,6 +93,8 @@ pub use schedule::{
     THROTTLE_WINDOWS_MAX, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WINDOWS_MAX,
     WindowClosePolicy, check_labels, is_name,
 };
+#[cfg(test)]
+pub(super) use snapshot::{OrchImage, OrchestratorItem};
 pub use state::{
     ACTIVE_MAX, ATTEMPTS_MAX, BUDGET_NAMES_MAX, HISTORY_MAX, HistoryRecord, OrchCounts,
     OrchestratorState, Pause, Run, RunBudget, RunState, SCHEDULES_MAX, ScheduleEntry, SkipCounts,

@@ -1,3 +1,5 @@
 //! Unit tests of `ledger`.
 
 mod bounds;
+pub(crate) mod kinds;
+pub(crate) mod scenes;

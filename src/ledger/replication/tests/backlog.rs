@@ -15,12 +15,12 @@ use crate::ledger::{AclOp, AclTable, ClientOp, ComponentOp, HistoryQuery, Histor
 const GROUPS: u32 = 80;
 
 impl TableFixture {
-    fn large_spec(&self, name: &str) -> NodeSpec {
+    pub(super) fn large_spec(&self, name: &str) -> NodeSpec {
         NodeSpec { max_groups: None, ..self.spec(name) }
     }
 
     /// Returns serving groups whose primary is n1, and whose other replicas have reported.
-    fn fleet() -> TableFixture {
+    pub(super) fn fleet() -> TableFixture {
         let mut c = TableFixture::new(3);
         for name in ["n1", "n2", "n3"] {
             c.join_as_client(name, c.large_spec(name));
@@ -39,7 +39,7 @@ impl TableFixture {
         self.apply(self.sessions[name], Op::Client(Box::new(ClientOp { caller, op })));
     }
 
-    fn has_backlog(&self) -> bool {
+    pub(super) fn has_backlog(&self) -> bool {
         self.ledger.next_deadline().is_some_and(|at| at <= self.ledger.clock_ms())
     }
 

@@ -5,4 +5,5 @@ mod commands;
 mod election;
 mod fixture;
 mod permissions;
+pub(in crate::ledger) mod scenes;
 mod topology;
