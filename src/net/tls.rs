@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use rustls::client::Resumption;
-use rustls::crypto::ring::{default_provider, sign::any_supported_type};
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -274,7 +274,8 @@ fn configure(
         .verify(&key, &trust, unix_time(&**clock))
         .map_err(|cause| invalid(&files.certificate, cause))?;
 
-    let provider = Arc::new(default_provider());
+    #[expect(deprecated, reason = "aws-lc-rs would add 4 MB")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(ChainVerifier { trust: trust.clone(), algorithms });
     let resolver = Arc::new(SingleCertAndKey::from(key.clone()));

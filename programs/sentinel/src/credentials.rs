@@ -50,11 +50,12 @@ pub fn read_certificate(certificate: &Path, key: &Path) -> Result<ListenerCertif
     let configure = || -> Result<ListenerCertificate, Box<dyn std::error::Error>> {
         let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>()?;
         let expiry = check_external_chain(&chain, CertificateUsage::Server)?;
-        let config =
-            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
-                .with_no_client_auth()
-                .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?;
+        #[expect(deprecated, reason = "aws-lc-rs would add 4 MB")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
+            .with_no_client_auth()
+            .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?;
         Ok(ListenerCertificate { acceptor: Arc::new(config).into(), expiry })
     };
     configure().map_err(|error| {

@@ -104,6 +104,7 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     if !chain.first().is_some_and(|der| der[..der.len().saturating_sub(64)].ends_with(ED25519)) {
         scram.configure_certificate(&pem).map_err(|e| load_error(certificate, &e))?;
     }
+    #[expect(deprecated, reason = "aws-lc-rs would add 4 MB")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
