@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # The first three are those of .ci/run.
-steps=(lint test variants sim faults redis release-check)
+steps=(lint test variants sim cost upgrade faults redis release-check)
 
 fail() {
   echo "release: $1" >&2

@@ -19,7 +19,7 @@ const STEP_MAX: Duration = Duration::from_millis(20);
 /// a full entry, that still fits into a step.
 const UNESTIMATED_MAX: Duration = Duration::from_millis(8);
 /// The other limits of an entry, and that of a response.
-const ENTRY_OPERATIONS: usize = 1024;
+pub const ENTRY_OPERATIONS: usize = 1024;
 const ENTRY_BYTES: usize = 256 << 10;
 const RESPONSE_BYTES: usize = 8 << 20;
 /// The wall time at which the ledger starts.

@@ -12,7 +12,7 @@ from native import run
 from paths import ROOT
 
 GUARANTEES = """
-release = ["lint", "test", "variants", "sim", "faults", "redis", "release-check"]
+release = ["lint", "test", "variants", "sim", "cost", "upgrade", "faults", "redis", "release-check"]
 nightly = ["sim", "slow"]
 
 [known_limits]

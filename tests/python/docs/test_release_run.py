@@ -14,7 +14,7 @@ from repository import Project
 
 pytestmark = pytest.mark.suite("variants")
 
-STEPS = ["lint", "test", "variants", "sim", "faults", "redis", "release-check"]
+STEPS = ["lint", "test", "variants", "sim", "cost", "upgrade", "faults", "redis", "release-check"]
 PART = """
 echo "started $1: $SEED${MINUTES:-}${TESTS:-}${MAKEFLAGS:-}"
 if [ "$1" = "$AT" ]; then eval "$ACTION" || exit; fi

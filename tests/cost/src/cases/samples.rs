@@ -9,7 +9,7 @@ use crate::counter::measure;
 use crate::ledger::samples::{ScaledLedger, operations, queries};
 use crate::ledger::{AclTable, KeyPattern, Op, Outcome, Query, SESSION};
 use crate::load::{self, Client, Scale, request};
-use crate::member::Member;
+use crate::member::{ENTRY_OPERATIONS, Member};
 
 pub const CASES: &[Case] = &[
     ("samples::cost_is_logarithmic_in_the_locks", cost_is_logarithmic_in_the_locks),
@@ -83,7 +83,8 @@ fn every_table_is_full(member: &mut Member) {
         let op = sample.build(&mut fixture);
         let session = if op == Op::CloseSession { fixture.new_session() } else { SESSION };
         swap(&mut fixture.ledger, &mut member.ledger);
-        member.run(vec![request(session, op); 16]);
+        // Only a full entry shows a small error in an estimate beside the cost that has none.
+        member.run(vec![request(session, op); ENTRY_OPERATIONS]);
     }
     // Every session expires, with all that it owns.
     member.advance(Duration::from_millis(load::TTL_MS.into()) + Duration::from_secs(60));
