@@ -122,7 +122,7 @@ case $1 in
     ;;
   upgrade)
     make python
-    package=${OLD:+$(scripts/keep-release.sh "$OLD")}
+    package=$(scripts/keep-release.sh "${OLD:-7ef0bf53}")
     TENURE_OLD_PACKAGE=$package suite upgrade -n 0
     ;;
   sim)

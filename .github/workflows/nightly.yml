@@ -40,6 +40,9 @@ jobs:
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          # The upgrade test builds the first release.
+          fetch-depth: 0
       # The checkout belongs to the runner's user, and some parts ask Git for its files.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt

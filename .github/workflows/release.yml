@@ -23,6 +23,9 @@ jobs:
     timeout-minutes: 300
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+        with:
+          # The upgrade test builds the first release.
+          fetch-depth: 0
       # The checkout belongs to the runner's user, and the build reads the time of the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check that the tag matches the version

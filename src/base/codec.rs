@@ -21,7 +21,7 @@ use super::status::Status;
 /// Envelope header size, in bytes.
 pub const HEADER: usize = 12;
 const MAGIC: u16 = 0x4e54;
-/// Envelope format version written by this build.
+/// Version of the envelope itself. The layout of its body has its own number, the feature level.
 pub const VERSION: u8 = 1;
 /// Maximum memory that decoding one value may allocate, in bytes, regardless of the caller's limit.
 /// A tagged part counts with its encoded length, to which its memory is proportional.
@@ -309,6 +309,51 @@ pub fn decode_large<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize)
         body,
         bincode::decode_from_slice(body, bincode::config::standard().with_limit::<LARGE_LIMIT>()),
     )
+}
+
+/// Splits a stream into its envelopes, without verifying them. Ends after the first error.
+pub fn envelopes(mut bytes: &[u8]) -> impl Iterator<Item = Result<&[u8]>> {
+    std::iter::from_fn(move || {
+        let rest = Some(std::mem::take(&mut bytes)).filter(|rest| !rest.is_empty())?;
+        let truncated = || Error::new(Status::DataCorrupt, "truncated envelope");
+        let head = rest.first_chunk().ok_or_else(truncated).and_then(EnvelopeHeader::parse);
+        Some(head.and_then(|head| {
+            let envelope;
+            (envelope, bytes) =
+                rest.split_at_checked(HEADER + head.length).ok_or_else(truncated)?;
+            Ok(envelope)
+        }))
+    })
+}
+
+/// Decodes the body of an envelope piece by piece, for a caller that does not know its layout yet.
+#[derive(Debug)]
+pub struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    /// Verifies the envelope.
+    ///
+    /// # Errors
+    /// Same as [`decode`].
+    pub fn open(kind: EnvelopeKind, bytes: &'a [u8]) -> Result<Reader<'a>> {
+        open(kind, bytes, DECODE_LIMIT).map(Reader)
+    }
+
+    /// Decodes the next value. After an error, the position is unchanged.
+    ///
+    /// # Errors
+    /// [`Status::DataCorrupt`] if the next bytes are no such value.
+    pub fn read<T: Decode<()>>(&mut self) -> Result<T> {
+        let (value, used) = bincode::decode_from_slice(self.0, config())
+            .map_err(|cause| Error::new(Status::DataCorrupt, cause.to_string()))?;
+        self.0 = &self.0[used..];
+        Ok(value)
+    }
+
+    /// Returns whether the whole body has been read.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// Decodes a value from the log. Returns `None` if the checksum is valid but the body is

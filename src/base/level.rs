@@ -1,11 +1,12 @@
-//! Feature levels, for rolling upgrades.
+//! Feature levels, for stored data and rolling upgrades.
 //!
-//! A release can read what the releases of its own series and of the previous one stored or sent,
-//! but not the operations, snapshot sections or messages that later releases add. A *feature level*
-//! is a number that increases with each release that makes such an addition, or that changes a rule
-//! of the ledger.
-//! Processes exchange their levels when they connect. The ledger has a level too, which rises only
-//! if every member supports the new one. Kafka's `metadata.version` works in the same way.
+//! A *feature level* is a number that increases with each release that changes a layout or a rule
+//! of the ledger, or adds a message. It is also the number of the stored format: a ledger has a
+//! level, and writes only what releases of that level read. Every later release keeps the layouts
+//! and the rules of every level.
+//!
+//! Processes exchange their levels when they connect, and the ledger's level rises only if every
+//! member supports the new one. Kafka's `metadata.version` works in the same way.
 
 use super::codec::{Decode, Encode};
 use super::error::{Error, Result};
@@ -18,9 +19,10 @@ use super::tagged;
 /// or changes a rule appends an entry here, which raises [`FeatureLevel::CURRENT`].
 const RELEASES: &[&str] = &[
     "0.1.0",
-    // A test-only level, so that unit tests can treat the first release as an older one.
+    "0.2.0",
+    // A test-only level, so that unit tests can treat this release as an older one.
     #[cfg(test)]
-    "0.1.0-test",
+    "0.2.0-test",
 ];
 
 /// The feature level that a release supports or that an operation requires.
@@ -49,8 +51,6 @@ impl Default for FeatureLevel {
 impl FeatureLevel {
     /// Level of the first release.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// The lowest level whose rules this build still has.
-    const OLDEST: FeatureLevel = FeatureLevel::FIRST;
     /// Level of this build.
     pub const CURRENT: FeatureLevel = FeatureLevel(RELEASES.len() as u16);
     /// Level of this build without the test-only level.
@@ -67,29 +67,21 @@ impl FeatureLevel {
         FeatureLevel::CURRENT
     }
 
-    /// Returns the lowest level whose rules this process has.
-    pub fn oldest() -> FeatureLevel {
-        #[cfg(test)]
-        if SimulatedRelease::current() == SimulatedRelease::Pruned {
-            return FeatureLevel::CURRENT;
-        }
-        FeatureLevel::OLDEST
-    }
-
-    /// Checks that this process has the rules of a ledger that was stored at this level.
+    /// Checks that this process can read data of this level.
     ///
     /// # Errors
-    /// [`Status::DataVersion`], which names the release to go through.
-    pub fn check_has_rules(self) -> Result<()> {
-        if self >= FeatureLevel::oldest() {
+    /// [`Status::DataVersion`].
+    pub fn check_supported(self) -> Result<()> {
+        let supported = FeatureLevel::supported();
+        if self <= supported {
             return Ok(());
         }
-        let (stored, next) = (self.release(), FeatureLevel(self.0 + 1).release());
         Err(Error::new(
             Status::DataVersion,
             format!(
-                "cannot read the ledger: it follows the rules of release {stored}, which this \
-                 release no longer has; run release {next} first, and finish that upgrade"
+                "the ledger has feature level {}, but this release supports only level {}; use a \
+                 newer release",
+                self.0, supported.0
             ),
         ))
     }

@@ -17,7 +17,7 @@ tokio::task_local! {
     static CURRENT_MACHINE: SimulatedMachine;
 }
 
-/// The release that a machine runs. The last three change a rule of the elections.
+/// The release that a machine runs. The last two change a rule of the elections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SimulatedRelease {
     /// Supports the test-only feature level, and has the real rules.
@@ -29,8 +29,6 @@ pub(crate) enum SimulatedRelease {
     Gated,
     /// Applies the new rule at every level, which is a bug.
     Ungated,
-    /// The release after `Gated`, which has deleted the old rule.
-    Pruned,
 }
 
 impl SimulatedRelease {
@@ -48,7 +46,7 @@ impl SimulatedRelease {
         match self {
             SimulatedRelease::Unchanged | SimulatedRelease::Old => false,
             SimulatedRelease::Gated => level >= FeatureLevel::CURRENT,
-            SimulatedRelease::Ungated | SimulatedRelease::Pruned => true,
+            SimulatedRelease::Ungated => true,
         }
     }
 }

@@ -17,9 +17,9 @@ use crate::ledger::{self, Event, Ledger, Outcome, Params};
 const ENTRY_CAP: usize = 8 << 20;
 const ROSTER_CHANGE_CAP: usize = 64 << 10;
 /// Tag byte of a command that contains a ledger entry.
-const OPERATIONS_TAG: u8 = 0;
+pub(super) const OPERATIONS_TAG: u8 = 0;
 /// Tag byte of a command that contains a [`RosterChange`].
-const ROSTER_CHANGE_TAG: u8 = 1;
+pub(super) const ROSTER_CHANGE_TAG: u8 = 1;
 
 /// Number of checkpoints that a member keeps, so that one that lags has some in common with it.
 const CHECKPOINTS_KEPT: usize = 3;
@@ -187,11 +187,9 @@ impl ReplicatedState {
         }
         match change {
             RosterChange::Bootstrap { level, .. } if self.roster.incarnation() == 0 => {
-                level.check_has_rules()?;
-                let has_history = self.ledger.applied() != ledger::LogId::default();
-                self.raise_level(level, has_history.then_some(index))?;
+                self.raise_level(level)?;
             }
-            RosterChange::RaiseLevel(level) => self.raise_level(level, Some(index))?,
+            RosterChange::RaiseLevel(level) => self.raise_level(level)?,
             RosterChange::RaiseLimit { limit, value } => self.ledger.raise_limit(limit, value),
             RosterChange::Progress { checkpoint, .. } => {
                 if let Some(leaders) = checkpoint
@@ -213,19 +211,9 @@ impl ReplicatedState {
         Ok(())
     }
 
-    fn raise_level(&mut self, level: FeatureLevel, index: Option<u64>) -> Result<()> {
-        if level > FeatureLevel::supported() {
-            return Err(Error::new(
-                Status::DataVersion,
-                format!(
-                    "cannot apply the log: it requires feature level {}, but this release supports \
-                     level {}; upgrade this node",
-                    level.0,
-                    FeatureLevel::supported().0
-                ),
-            ));
-        }
-        self.ledger.raise_level(level, index);
+    fn raise_level(&mut self, level: FeatureLevel) -> Result<()> {
+        level.check_supported()?;
+        self.ledger.raise_level(level);
         Ok(())
     }
 }

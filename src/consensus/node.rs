@@ -21,7 +21,7 @@ use super::log::encoding::RaftPosition;
 use super::log::{RaftLog, snapshot};
 use super::members::change_tracker::ClusterChangeTracker;
 use super::members::roster::NodeInstance;
-use super::members::{addresses, discovery, health, levels, limits, seeds};
+use super::members::{addresses, discovery, health, limits, seeds};
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
 use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
@@ -341,9 +341,6 @@ async fn monitor(core: Arc<MemberCore>) {
             && let Err(error) = raft.trigger().snapshot().await
         {
             core.stop(&fatal(error));
-        }
-        if let Err(error) = levels::purge_old_entries(&core).await {
-            core.stop(&error);
         }
         // Until its start is recorded, the member may be replaying what has since been corrected.
         if core.is_bootstrapped() && core.is_recorded(&core.me) {

@@ -9,6 +9,8 @@ mod calls;
 mod cluster;
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) mod conversation;
+#[cfg(feature = "cluster")]
+mod data_dir;
 mod delivery;
 #[cfg(not(feature = "cluster"))]
 mod epochs_only;
@@ -38,6 +40,8 @@ pub(crate) use backend::LocalLedger;
 pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, QueryCompletion, StorageStatus};
 #[cfg(feature = "cluster")]
 pub use cluster::ClusterEngine;
+#[cfg(feature = "cluster")]
+pub use data_dir::open_data_dir;
 #[cfg(not(feature = "cluster"))]
 pub use epochs_only::EpochsOnlyEngine;
 pub use lock_service::{HandoverCalls, LockServiceEngine, LockServiceEngineOptions};

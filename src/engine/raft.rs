@@ -338,6 +338,7 @@ impl RaftEngine {
             );
         }
         let state = Arc::new(RedbState::open(files.disk.as_ref(), files.disk_id, !recovery.clean)?);
+        state.record_release()?;
         let disk_space = if dir.is_some() {
             DiskSpace::new(files.disk.clone(), options.segment_bytes)
         } else {

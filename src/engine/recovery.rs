@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::data_dir::{inspect_data_dir, open_data_dir};
 use super::raft::{INCARNATION, REMOVED};
 use crate::base::{Clock, Config, Error, Result, Rng, Status, SystemClock, SystemRng};
 use crate::consensus::{Survivor, SurvivorStatus};
@@ -73,7 +74,7 @@ fn commit(
 /// [`crate::base::Status::DataLocked`] if the member is running, [`crate::base::Status::Misuse`] if
 /// the directory contains no cluster state, and the errors of [`DataDir::open`].
 pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
-    let dir = DataDir::inspect(path)?;
+    let dir = inspect_data_dir(path)?;
     let (survivor, _state) = read(dir.disk(), dir.identity().disk_id, false)?;
     Ok(SurvivorReport::new(&dir, &survivor))
 }
@@ -110,7 +111,7 @@ pub fn recover_survivor(
         DirectoryOwner { cluster_id: &cluster, node_id: None, create: false, use_marker: false };
     let default_ttl_ms = Config::new().number("session_ttl_ms")?;
     let mut rng = SystemRng::new()?;
-    let dir = DataDir::open(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
+    let dir = open_data_dir(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
     // The survivor may know no session at all, although the lost members opened some.
     let longest_lease = with_drift_margin(survivor.status().longest_lease_ms.max(default_ttl_ms));

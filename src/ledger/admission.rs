@@ -82,8 +82,8 @@ impl Op {
         }
     }
 
-    /// Returns the feature level that introduced the operation. Every operation added after the
-    /// first release needs its own match arm here.
+    /// Returns the feature level that introduced the operation. The match has no wildcard, so
+    /// that a new operation must state its level.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             #[cfg(test)]
@@ -93,7 +93,22 @@ impl Op {
             Op::Component(op) => op.feature_level(),
             Op::Client(client) => client.op.feature_level(),
             Op::Audited(audited) => audited.to_op().feature_level(),
-            _ => FeatureLevel::FIRST,
+            Op::OpenSession { .. }
+            | Op::RenewSession
+            | Op::CloseSession
+            | Op::Acquire { .. }
+            | Op::AcquireAll { .. }
+            | Op::Cancel { .. }
+            | Op::Release { .. }
+            | Op::ReleaseAll
+            | Op::Renew { .. }
+            | Op::ForceRelease { .. }
+            | Op::Tick
+            | Op::Revoke { .. }
+            | Op::Annotate { .. }
+            | Op::TakeOver { .. }
+            | Op::HandOver { .. }
+            | Op::EndSessions { .. } => FeatureLevel::FIRST,
         }
     }
 }

@@ -20,7 +20,9 @@
 
 use std::time::Duration;
 
-/// The time that one item may take, including the delivery of its events.
+/// The time that one item may take, including the delivery of its events. It converts the cost of a
+/// session to items, and so decides in which entry a lease ends. Like all weights in this file, it
+/// is thus a rule: a change needs a feature level.
 pub(super) const ITEM_COST: Duration = Duration::from_micros(5);
 /// The items that a component spends on one change of a lock that it tracks.
 pub(super) const TRACKED_CHANGE_ITEMS: u32 = 4;

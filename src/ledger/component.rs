@@ -73,7 +73,7 @@ pub trait Component: Send {
 
     /// Returns the feature level that introduced the
     /// operation, or the newest field that it sets. A cluster proposes the operation only after all
-    /// members support this level.
+    /// members support this level. `sim::recordings` fails if a new operation keeps the default.
     fn feature_level(_op: &Self::Op) -> FeatureLevel
     where
         Self: Sized,

@@ -26,6 +26,8 @@ mod cost;
 mod decisions;
 mod event;
 mod executor;
+#[cfg(feature = "cluster")]
+pub(crate) mod format0;
 mod gates;
 pub mod gossip;
 mod history;

@@ -1,9 +1,13 @@
 //! Ledger parameters, which are identical on all members.
 
+use std::time::Duration;
+
 use super::bounds::{KEYS_MAX, METADATA_MAX};
 use super::rejection::{InvalidField, LimitKind, Rejection};
 use crate::base::LedgerLimit;
 use crate::base::codec::{Decode, Encode};
+
+const EXPIRY_BATCH_SIZE: u32 = 512;
 
 /// Ledger parameters. They are part of the replicated state and are included in snapshots. All are
 /// fixed at creation, except that a [`LedgerLimit`] can be raised.
@@ -15,7 +19,8 @@ pub struct Params {
     /// resumes.
     pub max_step_ms: u64,
     /// Maximum number of grants, waiters and sessions that one log entry expires, and of waiters
-    /// that one operation serves. Later entries process the remainder.
+    /// that one operation serves. Later entries process the remainder. The budgets of the
+    /// components grow and shrink with it, so that a simulator can reach postponed work.
     pub expiry_batch_size: u32,
     /// Maximum number of outcomes that a session caches to deduplicate retries.
     pub dedup_window: u32,
@@ -44,6 +49,17 @@ impl Params {
             LedgerLimit::Sessions => self.max_sessions,
             LedgerLimit::WaitersPerKey => self.max_waiters_per_key.into(),
         }
+    }
+
+    /// Returns the parameters of a simulation. Every fourth seed has tiny budgets.
+    pub fn for_seed(seed: u64) -> Params {
+        let expiry_batch_size = if seed % 4 == 3 { 4 } else { EXPIRY_BATCH_SIZE };
+        Params { expiry_batch_size, ..Params::default() }
+    }
+
+    /// Adapts a budget to [`Params::expiry_batch_size`].
+    pub(super) fn scale(&self, budget: Duration) -> Duration {
+        budget.saturating_mul(self.expiry_batch_size.max(1)) / EXPIRY_BATCH_SIZE
     }
 
     pub(super) fn check_ttl(&self, ttl_ms: u32) -> Result<(), Rejection> {
@@ -77,7 +93,7 @@ impl Default for Params {
     fn default() -> Params {
         Params {
             max_step_ms: 2_000,
-            expiry_batch_size: 512,
+            expiry_batch_size: EXPIRY_BATCH_SIZE,
             dedup_window: 128,
             max_locks: 1 << 24,
             max_sessions: 1 << 16,

@@ -27,6 +27,7 @@ const PART_ITEMS: usize = 512;
 /// single item, such as a schedule with its history, can exceed `PART_BYTES`.
 const PART_MAX: usize = 64 << 20;
 
+/// It precedes the feature level, so its layout can never change.
 #[derive(Debug, Encode, Decode)]
 struct SnapshotHeader {
     params: Params,
@@ -58,7 +59,8 @@ pub(super) enum SnapshotPart {
     /// header. It is omitted at the initial level, so that the first release can read the snapshot.
     Level {
         level: FeatureLevel,
-        raised_at: Option<u64>,
+        /// Always `None`. The first release needs it to decode this part, and so to name the level.
+        unused: Option<u64>,
     },
     /// Present only after a forced recovery, which restarts the cluster from a state that lacks
     /// later log entries. Holds the lower bounds that keep the ledger from repeating what those
@@ -89,7 +91,7 @@ fn pack_liveness(liveness: SessionLiveness) -> u64 {
     }
 }
 
-fn unpack_liveness(word: u64) -> SessionLiveness {
+pub(super) fn unpack_liveness(word: u64) -> SessionLiveness {
     match word {
         CLOSED => SessionLiveness::Closed,
         SUPERSEDED.. => SessionLiveness::Superseded(word & !SUPERSEDED),
@@ -179,7 +181,7 @@ impl Ledger {
 
     fn write_parts(&self, out: &mut dyn FnMut(SnapshotPart) -> Result<()>) -> Result<()> {
         if self.level() > FeatureLevel::FIRST {
-            out(SnapshotPart::Level { level: self.level(), raised_at: self.level_raised_at })?;
+            out(SnapshotPart::Level { level: self.level(), unused: None })?;
         }
         if self.common.floors != RecoveryFloors::default() {
             out(SnapshotPart::Floors(self.common.floors))?;
@@ -325,20 +327,9 @@ impl Restore {
             }
             SnapshotPart::Group(image) => ledger.locks.load_group(image),
             SnapshotPart::Component(part) => ledger.components.load_snapshot_part(part),
-            SnapshotPart::Level { level, .. } if level > FeatureLevel::CURRENT => {
-                return Err(Error::new(
-                    Status::DataVersion,
-                    format!(
-                        "cannot restore snapshot: it requires feature level {}, but this release \
-                         supports level {}; upgrade to a newer release",
-                        level.0,
-                        FeatureLevel::CURRENT.0
-                    ),
-                ));
-            }
-            SnapshotPart::Level { level, raised_at } => {
+            SnapshotPart::Level { level, .. } => {
+                level.check_supported()?;
                 ledger.common.level = level;
-                ledger.level_raised_at = raised_at;
             }
             SnapshotPart::Floors(floors) => ledger.common.floors = floors,
             SnapshotPart::TerminatedSessions(sessions) => self.terminated.extend(sessions),
@@ -357,8 +348,7 @@ impl Restore {
     /// Returns the restored ledger. Call this after pushing the entire stream.
     ///
     /// # Errors
-    /// [`Status::DataCorrupt`] if the stream is incomplete; [`Status::DataVersion`] if this release
-    /// lacks the rules of its level.
+    /// [`Status::DataCorrupt`] if the stream is incomplete.
     pub fn finish(self) -> Result<Ledger> {
         let (Some(mut ledger), Some(header)) = (self.ledger, self.header) else {
             return Err(corrupt("missing header"));
@@ -369,7 +359,6 @@ impl Restore {
         {
             return Err(corrupt("incomplete data"));
         }
-        ledger.level().check_has_rules()?;
         ledger.common.next_deadline =
             earliest_deadline(&ledger.locks, &ledger.sessions, &ledger.components);
         Ok(ledger)

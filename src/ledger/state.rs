@@ -62,8 +62,6 @@ pub struct Ledger {
     pub(super) common: CommonState,
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
-    /// See [`Ledger::level_raised_at`].
-    pub(super) level_raised_at: Option<u64>,
     pub(super) generation: u64,
     pub(super) decision_digest: DecisionDigest,
 }
@@ -105,7 +103,6 @@ impl Ledger {
             common: CommonState::new(params),
             clock: ReplicatedClock::default(),
             applied: LogId::default(),
-            level_raised_at: None,
             generation: 0,
             decision_digest: DecisionDigest::default(),
         }
@@ -131,26 +128,9 @@ impl Ledger {
         outcomes: &mut Vec<Outcome>,
         events: &mut Vec<Event>,
     ) {
-        debug_assert!(at.index > self.applied.index, "entries must be applied once, in order");
-        self.applied = at;
-        #[cfg(test)]
-        if let Some(entries) = &mut *crate::base::sync::lock(&RECORDED_ENTRIES) {
-            entries.insert(at.index, (at, entry.clone()));
-        }
-        for request in &entry.ops {
-            self.raise_level(request.op.feature_level(), Some(at.index));
-        }
-        self.common.decisions.clear();
         let (first_token, first_event) = (self.common.last_token, events.len());
-        let (before, params) = (self.clock.now(), self.common.params);
-        self.clock.advance(&entry.stamp, at.term, params.max_step_ms);
-        let now = self.clock.now();
-        debug_assert!(
-            now - before <= params.max_step_ms,
-            "an entry must not advance the clock by more than max_step_ms"
-        );
-        debug_assert!(now == before || entry.stamp.term == at.term, "a stale stamp added time");
-        self.common.set_wall_clock(now, entry.unix_ms);
+        let params = self.common.params;
+        self.begin_entry(at, entry);
         let mut executor = self.executor(watches, events);
         executor.expire();
         outcomes.reserve(entry.ops.len());
@@ -175,6 +155,30 @@ impl Ledger {
         self.record_decisions(first_token, &events[first_event..]);
     }
 
+    /// Moves the position, the level and the clock to those of an entry.
+    #[inline(always)]
+    pub(super) fn begin_entry(&mut self, at: LogId, entry: &LogEntry) {
+        debug_assert!(at.index > self.applied.index, "entries must be applied once, in order");
+        self.applied = at;
+        #[cfg(test)]
+        if let Some(entries) = &mut *crate::base::sync::lock(&RECORDED_ENTRIES) {
+            entries.insert(at.index, (at, entry.clone()));
+        }
+        for request in &entry.ops {
+            self.raise_level(request.op.feature_level());
+        }
+        self.common.decisions.clear();
+        let (before, max_step_ms) = (self.clock.now(), self.common.params.max_step_ms);
+        self.clock.advance(&entry.stamp, at.term, max_step_ms);
+        let now = self.clock.now();
+        debug_assert!(
+            now - before <= max_step_ms,
+            "an entry must not advance the clock by more than max_step_ms"
+        );
+        debug_assert!(now == before || entry.stamp.term == at.term, "a stale stamp added time");
+        self.common.set_wall_clock(now, entry.unix_ms);
+    }
+
     #[inline(always)]
     pub(super) fn executor<'a>(
         &'a mut self,
@@ -195,7 +199,7 @@ impl Ledger {
         Executor { locks: &mut self.locks, cx }
     }
 
-    fn record_decisions(&mut self, first_token: u64, events: &[Event]) {
+    pub(super) fn record_decisions(&mut self, first_token: u64, events: &[Event]) {
         let CommonState { decisions, last_token, .. } = &mut self.common;
         decisions.extend(events.iter().filter_map(Decision::of_event));
         if *last_token != first_token {
@@ -411,22 +415,14 @@ impl Ledger {
         self.common.level
     }
 
-    /// Returns the index of the entry that last raised the level. Replaying the entries before it
-    /// needs the rules of an earlier level.
-    pub fn level_raised_at(&self) -> Option<u64> {
-        self.level_raised_at
-    }
-
     /// Raises a limit, unless it is already that high.
     pub(crate) fn raise_limit(&mut self, limit: LedgerLimit, value: u64) {
         self.common.params.raise(limit, value);
     }
 
-    /// Raises the feature level, unless it is already that high. `index` is that of the current
-    /// entry; `None` if no entry has followed the rules of the previous level.
-    pub(crate) fn raise_level(&mut self, level: FeatureLevel, index: Option<u64>) {
+    /// Raises the feature level, unless it is already that high.
+    pub(crate) fn raise_level(&mut self, level: FeatureLevel) {
         if level > self.common.level {
-            self.level_raised_at = index;
             self.common.level = level;
             let now = LedgerTime::from_millis(self.clock.now());
             self.components.replication.set_level(level, now);

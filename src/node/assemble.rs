@@ -141,7 +141,12 @@ fn data_dir(
         use_marker: config.get("listen")?.is_empty(),
     };
     let (path, segment_bytes) = (config.get("data_dir")?, config.number("wal_segment_bytes")?);
-    let dir = DataDir::open(Path::new(path), &owner, &mut *env.rng, &mut |disk, disk_id| {
+    // The minimal build keeps only epochs in the directory, and never reads its ledger.
+    #[cfg(not(feature = "cluster"))]
+    let open = DataDir::open;
+    #[cfg(feature = "cluster")]
+    let open = crate::engine::open_data_dir;
+    let dir = open(Path::new(path), &owner, &mut *env.rng, &mut |disk, disk_id| {
         create_files(disk, disk_id, segment_bytes)
     })?;
     let id = NodeId::new(&dir.identity().node_id)?;

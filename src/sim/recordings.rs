@@ -191,6 +191,23 @@ fn every_kind_of_operation_row_decision_and_backlog_is_recorded() {
     assert!(missing.is_empty(), "add and record a scene for each of these: {missing:?}");
 }
 
+/// A new kind of operation can be recorded only at the current level, which it must then require.
+#[test]
+fn no_operation_claims_a_level_that_lacked_it() {
+    let (mut histories, mut first_levels) = (Vec::from_iter(History::all()), BTreeMap::new());
+    histories.sort_by_key(|history| history.level);
+    for history in histories {
+        for request in history.entries.iter().flat_map(|(_, entry)| &entry.ops) {
+            let mut kinds = Kinds::default();
+            kinds.add_operation(&request.op);
+            for kind in kinds.seen() {
+                let first = *first_levels.entry(kind).or_insert(history.level);
+                assert!(request.op.feature_level() >= first, "{kind} must require {first:?}");
+            }
+        }
+    }
+}
+
 /// Records what is missing. Must run alone, because it records every ledger of the process.
 #[test]
 fn record() {

@@ -147,6 +147,21 @@ impl DataDir {
         rng: &mut dyn Rng,
         populate: DirectoryCreationHook<'_>,
     ) -> Result<DataDir> {
+        DataDir::open_checked(path, owner, rng, populate, &mut |_, _| Ok(()))
+    }
+
+    /// Like [`DataDir::open`], but lets `check` reject an existing directory before any byte has
+    /// changed. `check` gets the disk ID, and a view of the files that discards all writes.
+    ///
+    /// # Errors
+    /// Same as [`DataDir::open`], or an error from `check`.
+    pub fn open_checked(
+        path: &Path,
+        owner: &DirectoryOwner<'_>,
+        rng: &mut dyn Rng,
+        populate: DirectoryCreationHook<'_>,
+        check: &mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>,
+    ) -> Result<DataDir> {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);
         let parent_dir = match owner.use_marker.then(|| open_disk(&parent)) {
@@ -167,7 +182,16 @@ impl DataDir {
         check_permissions(&disk)?;
         // Read the marker under the lock, so that no other process is updating it.
         let marker = read_marker()?;
-        let opened = DataDir::open_on(Arc::new(disk), marker.as_ref(), owner, rng, populate)?;
+        let disk: Arc<dyn Disk> = Arc::new(disk);
+        // `open_on` reports what is wrong with an identity.
+        if let Ok(stored) = read_identity(disk.as_ref(), IDENTITY)
+            && stored.complete
+            && check_owner(&stored, owner).is_ok()
+            && marker.as_ref().is_none_or(|marker| marker.check(&stored).is_ok())
+        {
+            check(&view_of(disk.clone())?, stored.disk_id)?;
+        }
+        let opened = DataDir::open_on(disk, marker.as_ref(), owner, rng, populate)?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
@@ -185,9 +209,8 @@ impl DataDir {
             return Err(Error::new(Status::DataLost, reason));
         }
         let lock = DirectoryLock::new(&path)?;
-        let disk = DiskOverlay::new(Arc::new(open_disk(&path)?))
-            .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
-        let stored = read_identity(&disk, IDENTITY)
+        let disk = view_of(Arc::new(open_disk(&path)?))?;
+        let stored = read_identity(disk.as_ref(), IDENTITY)
             .map_err(|e| in_file(path.join(IDENTITY).display(), &e))?;
         let owner = DirectoryOwner {
             cluster_id: &stored.cluster_id,
@@ -197,7 +220,7 @@ impl DataDir {
         };
         let mut never_populate = |_: &Arc<dyn Disk>, _: u128| Err(Error::from(Status::Internal));
         let mut rng = SystemRng::new()?;
-        let opened = DataDir::open_on(Arc::new(disk), None, &owner, &mut rng, &mut never_populate)?;
+        let opened = DataDir::open_on(disk, None, &owner, &mut rng, &mut never_populate)?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
@@ -278,6 +301,11 @@ impl DataDir {
 
 fn open_disk(path: &Path) -> Result<OsDisk> {
     OsDisk::open(path).map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))
+}
+
+fn view_of(disk: Arc<dyn Disk>) -> Result<Arc<dyn Disk>> {
+    let action = format!("cannot open {}", disk.path().display());
+    Ok(Arc::new(DiskOverlay::new(disk).map_err(|e| Error::io(action, &e))?))
 }
 
 fn list(disk: &dyn Disk) -> Result<Vec<String>> {

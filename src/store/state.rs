@@ -23,7 +23,7 @@ const SNAPSHOT: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("snapshot
 /// Key of the snapshot manifest. It sorts after every chunk key.
 const MANIFEST_KEY: u64 = u64::MAX;
 const DISK_ID: &str = "disk_id";
-/// Metadata key for the release that last opened the file. The value is the release's version
+/// Metadata key for the release that last used the ledger. The value is the release's version
 /// followed by its feature level, such as `0.1.0 1`.
 const RELEASE: &str = "release";
 /// redb cache size, in bytes. redb's default is a gigabyte.
@@ -139,10 +139,7 @@ impl RedbState {
         let inner = Mutex::new(DatabaseState::Open(db));
         let state = RedbState { path, file, inner, failure: OnceLock::new() };
         match state.get_meta(DISK_ID)? {
-            Some(id) if id == disk_id.to_le_bytes() => {
-                state.record_release()?;
-                Ok(state)
-            }
+            Some(id) if id == disk_id.to_le_bytes() => Ok(state),
             Some(_) => Err(Error::new(
                 Status::DataForeign,
                 format!("{}: the file is from another data directory", state.path),
@@ -165,8 +162,22 @@ impl RedbState {
         }
     }
 
-    /// Records this release as the last one to open the state store.
-    fn record_release(&self) -> Result<()> {
+    /// Returns the feature level of the release that last used the ledger, or `None` if it cannot
+    /// be read. Unlike [`RedbState::open`], this does not read the whole file, but it too writes.
+    pub fn last_level(disk: &dyn Disk) -> Option<FeatureLevel> {
+        let file = disk.open(FILE).ok()?;
+        let db = catch_redb_panic(|| open_database(&file)).ok()?;
+        let inner = Mutex::new(DatabaseState::Open(db));
+        let state = RedbState { path: String::new(), file, inner, failure: OnceLock::new() };
+        let release = String::from_utf8(state.get_meta(RELEASE).ok()??).ok()?;
+        release.rsplit_once(' ')?.1.parse().ok().map(FeatureLevel)
+    }
+
+    /// Records that this release has accepted the ledger's format, and is the last to use it.
+    ///
+    /// # Errors
+    /// [`Status::DataCorrupt`] or [`Status::Io`].
+    pub fn record_release(&self) -> Result<()> {
         let (previous, current) = (self.get_meta(RELEASE)?, current_release());
         if previous.as_deref() == Some(current.as_bytes()) {
             return Ok(());

@@ -2,8 +2,7 @@
 //! every recorded release.
 //!
 //! Each line of `tests/compat/RELEASE/messages.txt` holds one sample: its kind and hex bytes.
-//! To record the current release, run `RECORD_COMPAT=1 cargo test --lib tests::compat`. Never
-//! change the file after the release is published.
+//! `RECORD_COMPAT=1 cargo test --lib tests::compat` records the current release, unless it has been.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fmt::Write;
@@ -194,7 +193,10 @@ fn record() {
     let release = env!("CARGO_PKG_VERSION").rsplit_once('.').unwrap().0;
     let folder = folder().join(release);
     std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(folder.join("messages.txt"), text).unwrap();
+    // Recording again would make a changed layout the recorded one.
+    if !folder.join("messages.txt").exists() {
+        std::fs::write(folder.join("messages.txt"), text).unwrap();
+    }
 }
 
 #[test]

@@ -130,6 +130,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ),
     ("redb::", &["src/store/"]),
     ("openraft::", &["src/consensus/"]),
+    ("format0::", &["src/consensus/migration.rs"]),
     ("hyper::", &["src/http/"]),
     // The compiler cannot see that these paths exist only on Linux.
     ("\"/proc/", &["src/base/platform/", "src/base/config.rs"]),

@@ -20,6 +20,8 @@
 //! skips unknown fields without recursion. Memory is thus proportional to the envelope's size.
 
 pub(crate) mod adapted;
+#[cfg(feature = "cluster")]
+mod raw;
 pub(crate) mod zero_as_none;
 
 use std::convert::Infallible;
@@ -29,6 +31,8 @@ use bincode::error::{AllowedEnumVariants, DecodeError, EncodeError};
 use minicbor::Decoder;
 use minicbor::decode::Error as CborError;
 pub use minicbor::{Decode, Encode, bytes};
+#[cfg(feature = "cluster")]
+pub(crate) use raw::Raw;
 
 use super::codec::{self, EnvelopeKind};
 use super::{FeatureLevel, Result, process};

@@ -19,12 +19,13 @@ use std::sync::Arc;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
 use super::encoding::{LoggedMembership, RaftPosition};
-use super::snapshot::{self, SnapshotAssembler};
-use crate::base::codec::{self, Decode, Encode, EnvelopeHeader, EnvelopeKind};
+use super::snapshot;
+use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{CollectTree, Error, Result, Status};
 use crate::consensus::change::ReplicatedState;
 use crate::consensus::core::MemberCore;
 use crate::consensus::members::recovery::{check_known_token, start_incarnation};
+use crate::consensus::migration::{load_snapshot, unknown_format};
 use crate::consensus::node::linearize;
 use crate::consensus::state_machine::StateMachineContext;
 use crate::consensus::types::{MemberIdentity, StoredMembership};
@@ -106,17 +107,13 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// [`Status::DataForeign`] if the bytes are not a snapshot file, [`Status::DataCorrupt`] if the
-    /// file is damaged or truncated, and [`Status::DataVersion`] if a newer release saved it, or
-    /// one whose rules this release no longer has.
+    /// file is damaged or truncated, and [`Status::DataVersion`] if this release does not know its
+    /// format.
     pub fn decode(bytes: &[u8]) -> Result<SnapshotFile> {
         let (body, digest) = verify(bytes)?;
-        let (header, parts) = split_envelope(body)?;
-        let header = codec::decode(EnvelopeKind::Meta, header, FILE_HEADER_CAP)?;
-        let (first_part, ledger_parts) = split_envelope(parts)?;
-        let mut assembler = SnapshotAssembler::new();
-        assembler.push(first_part)?;
-        assembler.push(ledger_parts)?;
-        let (cluster, state) = assembler.finish()?;
+        // The digest is valid, so whatever does not decode has another format.
+        let (header, first_part, ledger_parts) = split(body).ok_or_else(unknown_format)?;
+        let (cluster, state, _) = load_snapshot(first_part, ledger_parts)?;
         let (last, membership) = (cluster.last, cluster.membership.try_into()?);
         Ok(SnapshotFile { header, last, membership, state, size: bytes.len(), digest })
     }
@@ -208,10 +205,16 @@ fn verify(bytes: &[u8]) -> Result<(&[u8], [u8; SHA256_OUTPUT_LEN])> {
     Ok((covered.strip_prefix(MAGIC).ok_or_else(damaged)?, *stored))
 }
 
-/// Splits `bytes` after their first envelope.
-fn split_envelope(bytes: &[u8]) -> Result<(&[u8], &[u8])> {
-    let header = EnvelopeHeader::parse(bytes.first_chunk().ok_or_else(damaged)?)?;
-    bytes.split_at_checked(codec::HEADER + header.length).ok_or_else(damaged)
+/// Returns the file header, the first part of the snapshot, and the ledger's parts.
+fn split(body: &[u8]) -> Option<(FileHeader, &[u8], &[u8])> {
+    let mut envelopes = codec::envelopes(body).flatten();
+    let (header, first_part) = (envelopes.next()?, envelopes.next()?);
+    let ledger_parts = &body[header.len() + first_part.len()..];
+    Some((
+        codec::decode(EnvelopeKind::Meta, header, FILE_HEADER_CAP).ok()?,
+        first_part,
+        ledger_parts,
+    ))
 }
 
 /// Returns the parts of a snapshot that contains every operation acknowledged before the call.

@@ -6,18 +6,13 @@
 //!
 //! A disconnected member could restart with any release, so the level does not rise while any
 //! member is disconnected.
-//!
-//! A later release may delete the rules of the old level. So once the level has risen, each member
-//! takes a snapshot and purges its log, and neither a restart nor a new member replays those rules.
 
 use std::collections::BTreeMap;
-
-use openraft::async_runtime::watch::WatchReceiver;
 
 use super::roster::RosterChange;
 use crate::base::{Error, FeatureLevel, Result, Status};
 use crate::consensus::core::MemberCore;
-use crate::consensus::errors::{fatal, unavailable};
+use crate::consensus::errors::unavailable;
 use crate::consensus::proposals::batch::OperationBatch;
 use crate::consensus::types::MemberIdentity;
 
@@ -92,14 +87,14 @@ pub(super) fn initial(core: &MemberCore) -> FeatureLevel {
     let (members, levels) = (core.members(), core.transport.levels());
     let others = members.iter().filter(|member| member.name != core.me.name);
     let others = others.map(|member| levels.get(&member.name).unwrap_or(&FeatureLevel::FIRST));
-    others.copied().fold(FeatureLevel::supported(), FeatureLevel::min).max(FeatureLevel::oldest())
+    others.copied().fold(FeatureLevel::supported(), FeatureLevel::min)
 }
 
 /// On the leader: raises the ledger to the highest level of any member.
 ///
 /// # Errors
 /// [`Status::Unsupported`] if a member has a lower level, and [`Status::Unavailable`] if one is
-/// disconnected, or if this member has not stored its snapshot in time.
+/// disconnected.
 pub(super) async fn finish_upgrade(core: &MemberCore) -> Result<()> {
     let (members, levels) = (core.members(), core.transport.levels());
     let member_levels = members.iter().filter_map(|member| levels.get(&member.name).copied());
@@ -110,34 +105,5 @@ pub(super) async fn finish_upgrade(core: &MemberCore) -> Result<()> {
     if newest > core.shared.live().state.ledger.level() {
         core.write_roster_change(&RosterChange::RaiseLevel(newest)).await?;
     }
-    // The operator of a durable node may stop it as soon as this returns.
-    let mut metrics = core.raft()?.metrics();
-    core.shared.monitor_wakeup.notify_one();
-    let purged =
-        async { while last_old_entry(core).is_some() && metrics.changed().await.is_ok() {} };
-    let _ = tokio::time::timeout(core.options.timeout, purged).await;
-    match last_old_entry(core) {
-        None => Ok(()),
-        Some(_) => Err(unavailable(
-            "the new rules apply, but their first snapshot has not been stored yet; retry",
-        )),
-    }
-}
-
-/// Returns the index of the entry that raised the level, unless it has been purged.
-fn last_old_entry(core: &MemberCore) -> Option<u64> {
-    let purged = core.shared.log.purged().map(|at| at.index);
-    core.shared.live().state.ledger.level_raised_at().filter(|index| purged < Some(*index))
-}
-
-/// Takes the next step toward a log without entries of an earlier level.
-pub(crate) async fn purge_old_entries(core: &MemberCore) -> Result<()> {
-    let Some(index) = last_old_entry(core) else { return Ok(()) };
-    let raft = core.raft()?;
-    let snapshot = raft.metrics().borrow_watched().snapshot.map(|last| last.index);
-    if snapshot < Some(index) {
-        raft.trigger().snapshot().await.map_err(fatal)
-    } else {
-        raft.trigger().purge_log(index).await.map_err(fatal)
-    }
+    Ok(())
 }

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use super::super::members;
 use super::super::node::status;
 use super::rig::{ClusterRig, key};
-use crate::base::simulated_machine::{SimulatedMachine, SimulatedRelease};
 use crate::base::{Error, FeatureLevel, Result, SessionId, Status, Token};
 use crate::ledger::{LATEST_LEVEL_MARKER, Op, Outcome};
 use crate::net::AdminCommand;
@@ -127,7 +126,7 @@ async fn older_node_joins_only_after_its_upgrade() {
     let new = rig.add("d");
     rig.boot_with_seeds(new, vec!["a".into()]).await.unwrap();
     let rejected = rig.server(leader).check_level("d", FeatureLevel::FIRST).unwrap_err();
-    assert_names(&rejected, Status::Refused, "upgrade d to 0.1.0-test or later");
+    assert_names(&rejected, Status::Refused, "upgrade d to 0.2.0-test or later");
     sleep(Duration::from_secs(5)).await;
     assert!(!rig.core(new).has_membership() && rig.core(new).check_running().is_ok());
     assert!(status(rig.core(leader)).members.iter().all(|member| member.name != "d"));
@@ -146,61 +145,4 @@ async fn older_node_joins_only_after_its_upgrade() {
         "the node started from a snapshot"
     );
     assert_eq!(ledger_level(&rig, new), FeatureLevel::CURRENT);
-}
-
-/// Starts a member under a release that has deleted the rules of the first level.
-async fn boot_pruned(rig: &mut ClusterRig, i: usize, seeds: Vec<String>) -> Result<()> {
-    let machine = SimulatedMachine::new(1);
-    machine.set_release(SimulatedRelease::Pruned);
-    machine.run(rig.boot_with_seeds(i, seeds)).await
-}
-
-/// Returns a cluster at the first level whose members all support the next, and a session.
-async fn upgraded_cluster(seed: u64) -> (ClusterRig, SessionId) {
-    let mut rig = ClusterRig::new(3, seed);
-    for (i, name) in ["a", "b", "c"].into_iter().enumerate() {
-        rig.net.set_level(name, FeatureLevel::FIRST);
-        rig.boot(i).await.unwrap();
-    }
-    let session = rig.open_session(0, 3_600_000).await;
-    rig.acquire(0, session, "old").await.unwrap();
-    rig.converge().await;
-    assert_eq!(ledger_level(&rig, 0), FeatureLevel::FIRST);
-    ["a", "b", "c"].into_iter().for_each(|name| rig.net.set_level(name, FeatureLevel::CURRENT));
-    (rig, session)
-}
-
-#[tokio::test(start_paused = true)]
-async fn no_member_needs_the_old_rules_after_an_implicit_finish() {
-    let (mut rig, session) = upgraded_cluster(64).await;
-    use_latest_with_retry(&rig, 0, session).await;
-    sleep(Duration::from_secs(1)).await;
-    for i in 0..3 {
-        rig.kill(i).await;
-        boot_pruned(&mut rig, i, Vec::new()).await.unwrap();
-    }
-    let new = rig.add("d");
-    boot_pruned(&mut rig, new, vec!["a".into()]).await.unwrap();
-    wait_until_virtual("the node has joined", || rig.core(new).has_membership()).await;
-    rig.converge().await;
-    for i in 0..4 {
-        assert!(rig.holder(i, "old").await.unwrap().is_some());
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn unfinished_upgrade_names_the_release_to_go_through() {
-    let (mut rig, _) = upgraded_cluster(65).await;
-    rig.kill(2).await;
-    let error = match boot_pruned(&mut rig, 2, Vec::new()).await {
-        Err(error) => error,
-        Ok(()) => {
-            wait_until_virtual("the member stops", || rig.core(2).check_running().is_err()).await;
-            rig.core(2).check_running().unwrap_err()
-        }
-    };
-    assert_names(&error, Status::DataVersion, "run release 0.1.0-test first");
-    rig.kill(2).await;
-    rig.boot(2).await.unwrap();
-    rig.converge().await;
 }

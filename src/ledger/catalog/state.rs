@@ -46,7 +46,8 @@ const REMOVALS_PER_OPERATION: usize = 16;
 /// The same for the expiry of one entry, which removes the rest.
 const REMOVALS_PER_ENTRY: usize = 512;
 
-/// The cost of an operation, without its steps, kinds and pins.
+/// The cost of an operation, without its steps, kinds and pins. As part of a session's cost, it
+/// decides in which entry a lease ends, and is thus a rule: a change needs a feature level.
 const OPERATION_COST: Duration = Duration::from_micros(40);
 /// What a batch costs in addition, mostly to evict a large batch from the history.
 const BATCH_COST: Duration = Duration::from_micros(500);
@@ -54,7 +55,7 @@ const BATCH_COST: Duration = Duration::from_micros(500);
 const STEP_COST: Duration = Duration::from_micros(12);
 /// The cost of each child that a step drops.
 const CHILD_COST: Duration = Duration::from_micros(5);
-/// The cost of adding or removing one of a host's kinds or pins.
+/// The cost of adding or removing one of a host's kinds or pins. A rule, like [`OPERATION_COST`].
 const INDEX_COST: Duration = Duration::from_nanos(400);
 
 /// The catalog, its hosts and its recent batches.

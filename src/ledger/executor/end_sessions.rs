@@ -10,9 +10,10 @@ use super::super::outcome::Outcome;
 use super::Executor;
 use crate::base::SessionId;
 
-/// The work after which an operation leaves the remaining sessions to the next one.
+/// The work after which an operation leaves the remaining sessions to the next one. It decides in
+/// which entry a lease ends, and is thus a rule: a change needs a feature level.
 const BATCH_COST: Duration = Duration::from_millis(8);
-/// The cost of a session that has no registrations.
+/// The cost of a session that has no registrations. A rule too.
 const SESSION_COST: Duration = Duration::from_micros(4);
 
 impl Executor<'_> {
@@ -21,7 +22,7 @@ impl Executor<'_> {
         let mut next = self.cx.sessions.names.first_session(name, from);
         while let Some(session) = next {
             let cost = SESSION_COST + self.cx.components.session_cost(session);
-            if !spent.is_zero() && spent + cost > BATCH_COST {
+            if !spent.is_zero() && spent + cost > self.cx.common.params.scale(BATCH_COST) {
                 break;
             }
             spent += cost;

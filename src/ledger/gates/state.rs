@@ -21,7 +21,8 @@ use crate::base::{Key, Result, SessionId, Token};
 pub(in crate::ledger) const CAMPAIGNS_MAX: u64 = 16_384;
 /// Maximum number of campaigns of one session, which all end in one step.
 const SESSION_CAMPAIGNS_MAX: usize = 1_024;
-/// The time that it takes to remove a campaign with the longest key.
+/// The time that it takes to remove a campaign with the longest key. As part of a session's cost,
+/// it decides in which entry a lease ends, and is thus a rule: a change needs a feature level.
 const REMOVAL_COST: Duration = Duration::from_micros(8);
 /// Maximum number of handover records.
 pub(in crate::ledger) const RECORDS_MAX: u64 = 16_384;

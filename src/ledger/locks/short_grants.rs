@@ -63,11 +63,17 @@ impl LockTable {
         }
     }
 
+    /// Returns the number of different TTLs among a session's short grants.
+    pub(crate) fn count_short_ttls(&self, owner: Slot) -> usize {
+        self.index.classes.range((owner, 0)..=(owner, u32::MAX)).count()
+    }
+
     /// Returns the TTL of the class for a new grant; `None` if every class has a shorter TTL.
     fn class_for(&self, owner: Slot, ttl: u32) -> Option<u32> {
-        let from = |ttl| self.index.classes.range((owner, ttl)..=(owner, u32::MAX));
-        let longer = from(ttl).next().map(|((_, ttl), _)| *ttl);
-        if longer == Some(ttl) || from(0).count() < CLASSES_MAX { Some(ttl) } else { longer }
+        let mut longer = self.index.classes.range((owner, ttl)..=(owner, u32::MAX));
+        let longer = longer.next().map(|((_, ttl), _)| *ttl);
+        let has_class = longer == Some(ttl) || self.count_short_ttls(owner) < CLASSES_MAX;
+        if has_class { Some(ttl) } else { longer }
     }
 
     fn reschedule(&mut self, cx: &mut OpContext<'_>, record: u32) {

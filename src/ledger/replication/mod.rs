@@ -43,7 +43,9 @@ mod topology;
 
 pub use super::acl::ClientKind;
 #[cfg(test)]
-pub(super) use backlog::{Sweep, Task};
+pub(super) use backlog::Sweep;
+#[cfg(feature = "cluster")]
+pub(super) use backlog::Task;
 pub(crate) use group::command::SpecDifference;
 pub use group::election::UNSAFE_WAIT;
 pub use group::events::{EventSummary, GroupCounts, LeaseLapse};

@@ -167,6 +167,10 @@ impl TableChange<'_> {
         self.spent += weight;
     }
 
+    fn set_budget(&mut self, budget: Duration) {
+        self.budget = self.ledger.as_ref().map_or(budget, |l| l.common.params.scale(budget));
+    }
+
     pub(super) fn has_budget(&self) -> bool {
         self.spent < self.budget
     }
@@ -499,6 +503,11 @@ impl ReplicationState {
         &self.table
     }
 
+    #[cfg(feature = "cluster")]
+    pub(in crate::ledger) fn table_mut(&mut self) -> &mut ReplicationTable {
+        &mut self.table
+    }
+
     /// Records the ledger's new feature level in a table that is in use.
     pub(in crate::ledger) fn set_level(&mut self, level: FeatureLevel, now: LedgerTime) {
         if self.table.rev != 0 {
@@ -512,7 +521,7 @@ impl ReplicationState {
             return;
         }
         let update = |change: &mut TableChange<'_>| {
-            change.budget = cost::EXPIRY_BUDGET;
+            change.set_budget(cost::EXPIRY_BUDGET);
             change.replication.backlog.sweep = Some(Sweep::Servers(String::new()));
             change.sweep(acl);
             // Otherwise the sweep has just done this.
@@ -526,7 +535,7 @@ impl ReplicationState {
     fn work_off_backlog(&mut self, budget: Duration, cx: &mut ComponentContext<'_>) {
         let acl = cx.peers.acl().server_table();
         let work = |change: &mut TableChange<'_>| {
-            change.budget = budget;
+            change.set_budget(budget);
             change.work_off_backlog(&acl);
         };
         self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger()), work).1.apply(cx);
@@ -627,10 +636,11 @@ impl ReplicationState {
             changed: false,
             touched: BTreeSet::new(),
             unsettled: Vec::new(),
-            budget: cost::OPERATION_BUDGET,
+            budget: Duration::ZERO,
             spent: Duration::ZERO,
             effects,
         };
+        change.set_budget(cost::OPERATION_BUDGET);
         let result = action(&mut change);
         change.settle_own_groups();
         // An unused table has no rows, so it gets its level with its first change.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::base::SessionId;
 
+use super::super::params::Params;
 use super::listing::count_names;
 use super::op::OrchOp;
 use super::schedule::{RunScope, Schedule};
@@ -47,6 +48,10 @@ impl Work {
     /// Returns the work to copy or compare `count` bytes.
     const fn bytes(count: usize) -> Work {
         Work(count as u64 / 8)
+    }
+
+    pub(super) fn scaled(self, params: &Params) -> Work {
+        Work(params.scale(self.into()).as_nanos() as u64)
     }
 
     pub(super) fn saturating_sub(self, other: Work) -> Work {

@@ -116,11 +116,13 @@ impl Allowance {
 impl OrchestratorState {
     /// Does the part of the backlog that the estimate of an operation includes.
     pub(super) fn start_backlog(&mut self, cx: &mut ComponentContext<'_>) {
-        self.work_off(Allowance { left: Work::FIRST_BATCH, must_progress: false }, cx);
+        let left = Work::FIRST_BATCH.scaled(&cx.common.params);
+        self.work_off(Allowance { left, must_progress: false }, cx);
     }
 
     pub(super) fn continue_backlog(&mut self, cx: &mut ComponentContext<'_>) {
-        self.work_off(Allowance { left: Work::BATCH, must_progress: true }, cx);
+        let left = Work::BATCH.scaled(&cx.common.params);
+        self.work_off(Allowance { left, must_progress: true }, cx);
     }
 
     fn work_off(&mut self, mut allowance: Allowance, cx: &mut ComponentContext<'_>) {

@@ -25,6 +25,8 @@ use std::ops::{Index, IndexMut, Range};
 use crate::base::{SessionId, work};
 
 use names::SessionNames;
+#[cfg(feature = "cluster")]
+pub(super) use outcomes::OutcomeCache;
 pub(super) use outcomes::OutcomeLookup;
 pub(super) use session::{RecordList, Session, SessionDetails, SessionLiveness};
 

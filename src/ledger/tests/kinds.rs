@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::codec::{self, EnvelopeHeader, EnvelopeKind};
+use crate::base::codec::{self, EnvelopeKind};
 use crate::ledger::acl::{AclImage, Item};
 use crate::ledger::catalog::{CatalogImage, CatalogOp, CatalogStep, ObjectEdit};
 use crate::ledger::claims::ClaimImage;
@@ -87,32 +87,23 @@ kinds! {
 }
 
 /// These occur only in the answers to queries, or only above the first feature level.
-const NEVER_STORED: [&str; 5] = [
+const NEVER_STORED: [&str; 4] = [
     "TableRow::NodeDeleted",
     "TableRow::GroupDeleted",
     "TableRow::MigrationDeleted",
-    "TableRow::Revision",
     "SnapshotPart::Level",
 ];
 
-/// Returns the envelopes of a snapshot. The first one is its header.
-pub(crate) fn envelopes(mut snapshot: &[u8]) -> Vec<&[u8]> {
-    let mut envelopes = Vec::new();
-    while let Some(head) = snapshot.first_chunk() {
-        let length = codec::HEADER + EnvelopeHeader::parse(head).unwrap().length;
-        envelopes.push(snapshot.split_off(..length).unwrap());
-    }
-    envelopes
-}
-
-fn decode(envelope: &[u8]) -> SnapshotPart {
-    codec::decode_large(EnvelopeKind::SnapshotPart, envelope, usize::MAX).unwrap()
+/// Decodes the parts that follow a snapshot's header.
+fn parts(snapshot: &[u8]) -> impl Iterator<Item = SnapshotPart> {
+    let decode = |part| codec::decode_large(EnvelopeKind::SnapshotPart, part, usize::MAX).unwrap();
+    codec::envelopes(snapshot).skip(1).map(Result::unwrap).map(decode)
 }
 
 /// Describes the parts of a snapshot on which decisions can depend. The history is left out, whose
 /// texts may change, and with it the checksum of the whole.
 pub(crate) fn decisive_parts(snapshot: &[u8]) -> Vec<String> {
-    let parts = envelopes(snapshot).into_iter().skip(1).map(decode).filter(|part| {
+    let parts = parts(snapshot).filter(|part| {
         !matches!(
             part,
             SnapshotPart::Component(ComponentImage::History(_)) | SnapshotPart::End { .. }
@@ -129,6 +120,10 @@ impl Kinds {
     pub fn missing(&self) -> Vec<&'static str> {
         let is_missing = |kind: &&str| !self.0.contains(kind) && !NEVER_STORED.contains(kind);
         ALL.iter().copied().filter(is_missing).collect()
+    }
+
+    pub fn seen(self) -> impl Iterator<Item = &'static str> {
+        self.0.into_iter()
     }
 
     fn add(&mut self, value: &impl Kind) {
@@ -196,7 +191,7 @@ impl Kinds {
     /// Returns whether the snapshot has a kind that had not been seen.
     pub fn add_snapshot(&mut self, snapshot: &[u8]) -> bool {
         let before = self.0.len();
-        for part in envelopes(snapshot).into_iter().skip(1).map(decode) {
+        for part in parts(snapshot) {
             self.add(&part);
             if let SnapshotPart::Component(image) = part {
                 self.add_image(&image);

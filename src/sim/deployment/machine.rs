@@ -19,7 +19,6 @@ use crate::consensus::{
     PeerNetwork, PeerServer, PeerTransport, QueueBounds,
 };
 use crate::engine::{ClientEngine, Engine, EventSink, RaftEngine};
-use crate::ledger::Params;
 use crate::net::{BreakerSettings, NetSettings, TransportSecurity};
 use crate::node::{Env, Gate, Node};
 use crate::orchestrator::Orchestrator;
@@ -228,7 +227,7 @@ impl Machine {
             join_token: None,
             tokens_required: false,
             previous_last_token: 0,
-            params: Params::default(),
+            params: deployment.params,
             timing: ElectionTiming::default(),
             timeout: request_timeout(),
             bounds: QueueBounds::default(),

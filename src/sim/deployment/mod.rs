@@ -43,7 +43,7 @@ use crate::base::simulated_machine::SimulatedRelease;
 use crate::base::sync::lock;
 use crate::base::{Result, Rng, SeededRng, SessionId, simulated_thread, thread};
 use crate::ledger::replication::{GroupConfig, GroupRow, GroupSpec, ReplicationMode};
-use crate::ledger::{AclOp, DecisionDigest, Ledger, Request};
+use crate::ledger::{AclOp, DecisionDigest, Ledger, Params, Request};
 use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
 use crate::node::Node;
 use crate::store::crash_disk::CrashDisk;
@@ -77,6 +77,7 @@ struct Deployment {
     has_failsafe: bool,
     /// True if each member can prove the exit of one server.
     shares_kernels: bool,
+    params: Params,
     members: [&'static str; 3],
     replicas: [&'static str; 3],
     machines: Vec<Machine>,
@@ -165,6 +166,7 @@ impl Deployment {
             mode,
             has_failsafe,
             shares_kernels: matches!(seed % 5, 2 | 4),
+            params: Params::for_seed(seed),
             members,
             replicas,
             machines: names.into_iter().map(|name| Machine::new(name, &mut rng)).collect(),

@@ -105,7 +105,7 @@ impl Cluster {
             events: 0,
             second: (0, 0),
             rng,
-            ledger: Ledger::new(Params::default()),
+            ledger: Ledger::new(Params::for_seed(seed)),
             tick_us: u64::MAX,
             table: ReplicationTable::default(),
             primaries: Primaries::new(),

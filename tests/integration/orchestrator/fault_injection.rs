@@ -142,7 +142,7 @@ impl World {
             term: 1,
             instance: 1,
             index: 0,
-            ledger: Ledger::new(Params::default()),
+            ledger: Ledger::new(Params::for_seed(seed)),
             nodes: Vec::new(),
             schedule,
             seen: Observations::default(),

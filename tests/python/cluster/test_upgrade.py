@@ -1,13 +1,15 @@
 """Rolling upgrade of three members from an older release, and rollback, under load.
 
-``make test-all PARTS=upgrade OLD=REVISION`` builds the older package and runs this test. Without
-``OLD`` both versions are the current one, which tests only the rolling restart.
+``make test-all PARTS=upgrade`` builds the older package and runs these tests. That package is of the
+first release, unless ``OLD=REVISION`` names another.
 """
 
 from __future__ import annotations
 
 import itertools
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -25,10 +27,15 @@ from waiting import LIMIT, scaled, wait_until
 from workload import check, history
 
 NEW = str(Path(tenure.__file__).parents[1])
-OLD = os.environ.get("TENURE_OLD_PACKAGE") or NEW
+OLD = os.environ.get("TENURE_OLD_PACKAGE", "")
 """Directory that contains the older package, for PYTHONPATH."""
 
 pytestmark = pytest.mark.suite("upgrade")
+
+
+@pytest.fixture(autouse=True)
+def _two_builds() -> None:
+    assert Path(OLD, "tenure").is_dir(), "run these tests with `make test-all PARTS=upgrade`"
 
 
 class MixedVersionCluster(Cluster):
@@ -118,3 +125,29 @@ def test_both_builds_administer_a_group_during_an_upgrade(tmp_path: Path, creato
                 cluster.replace(i, package)
                 administer(old, new, next(values))
                 administer(new, old, next(values))
+
+
+DURABLE = """
+import sys, tenure
+with tenure.Node(data_dir=sys.argv[1], snapshot_bytes=1 << 16, request_timeout=60) as node:
+    if sys.argv[2] == "finish":
+        node.admin.finish_upgrade()
+    for _ in range(300):
+        grant = node.acquire("busy", metadata=bytes(900))
+        grant.annotate(bytes(10))
+        grant.release()
+    print(grant.token)
+"""
+
+
+def test_old_build_reads_what_the_new_one_stores_until_the_upgrade_is_finished(tmp_path):
+    """Each start writes enough for several snapshots."""
+
+    def start(package: str, action: str = "") -> subprocess.CompletedProcess[str]:
+        command = [*with_package(package), sys.executable, "-c", DURABLE, tmp_path / "d", action]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    results = [start(OLD), start(NEW), start(OLD), start(NEW, "finish")]
+    assert [result.stderr for result in results] == [""] * 4
+    assert "DataVersionError" in start(OLD).stderr
+    assert [int(result.stdout) for result in [*results, start(NEW)]] == [300, 600, 900, 1200, 1500]

@@ -53,9 +53,9 @@ def test_find_package(moved, tmp_path, static):
         assert linked == (kind == "shared" or (kind == "tenure" and static == "OFF"))
 
 
-def test_find_package_rejects_incompatible_versions(prefix, tmp_path):
+def test_find_package_rejects_a_request_for_a_later_version(prefix, tmp_path):
     text = (CONSUMER / "find_package/CMakeLists.txt").read_text()
-    for requested in ("0.2", "1.0", "0.0"):
+    for requested in ("0.99", "1.0"):
         source = tmp_path / requested
         source.mkdir()
         (source / "CMakeLists.txt").write_text(text.replace("tenure 0.1", f"tenure {requested}"))

@@ -77,3 +77,22 @@ def test_every_feature_finds_what_it_has_stored(archive, tmp_path):
                 with node.lock("new", timeout=LIMIT) as grant:
                     assert grant.token > last
                     last = grant.token
+
+
+def contents(path):
+    return {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
+
+@pytest.mark.parametrize(
+    "archive",
+    [*sorted(FIXTURES.glob("unsupported/*")), FIXTURES / "format-0/changed-rule.tar.xz"],
+    ids=lambda path: path.name,
+)
+def test_unreadable_directory_is_refused_with_advice_and_unchanged(archive, tmp_path):
+    unpack(archive, tmp_path)
+    (directory,) = (path for path in tmp_path.iterdir() if path.is_dir())
+    before = contents(tmp_path)
+    with pytest.raises(tenure.DataVersionError, match="the build that wrote it") as refusal:
+        tenure.Node(data_dir=str(directory))
+    assert "corrupt" not in str(refusal.value)
+    assert contents(tmp_path) == before

@@ -135,28 +135,6 @@ fn rule_behind_a_level_keeps_a_mixed_cluster_equal() {
 }
 
 #[test]
-fn finished_upgrade_lets_the_next_release_delete_the_old_rule() {
-    run_release(ASYNC, SimulatedRelease::Old, async |deployment| {
-        // The log then has an election that only the old rule replays correctly.
-        let primary = deployment.primaries()[0];
-        deployment.inject(faults::KILL, primary);
-        sleep(5 * SECOND).await;
-        for release in [SimulatedRelease::Gated, SimulatedRelease::Pruned] {
-            for name in deployment.members {
-                *lock(&deployment.machine(name).release) = release;
-                deployment.inject(faults::KILL, name);
-                deployment.heal(&deployment.names());
-                sleep(3 * SECOND).await;
-            }
-            deployment.finish_upgrade().await.unwrap();
-            sleep(SECOND).await;
-        }
-        assert!(!deployment.has_used_the_new_rule());
-        deployment.assert_live(&mut deployment.names()).await;
-    });
-}
-
-#[test]
 fn rule_without_a_level_raises_an_alert_that_names_the_member() {
     run_release(ASYNC, SimulatedRelease::Old, async |deployment| {
         let errors = CapturedLog::new(tracing::Level::ERROR);
