@@ -4,6 +4,7 @@
 #define TENURE_DISTRIBUTED_LOCK_HPP
 
 #include <algorithm>
+#include <deque>
 #include <map>
 #include <mutex>
 #include <thread>
@@ -25,6 +26,13 @@ class DistributedLock {
   virtual std::string getHolderNodeId(const std::string& key) const = 0;
   virtual std::string nodeId() const = 0;
 
+  /// Like tryAcquire(), but a release keeps the key from other nodes until `min_hold` after this
+  /// call, or until the TTL ends if that is earlier. ClusterLock and InProcessLock implement the
+  /// hold; the default has none. Not part of ThemisDB's interface; see LockAdapter.
+  virtual bool tryAcquireAtLeast(const std::string& key, int64_t ttl_ms,
+                                 milliseconds /*min_hold*/) {
+    return tryAcquire(key, ttl_ms);
+  }
   /// Returns the error of the calling thread's last tryAcquire(), release() or getHolderNodeId(),
   /// which cannot return one. A busy lock is not an error. Not part of ThemisDB's interface.
   virtual std::optional<Error> lastError() const { return std::nullopt; }
@@ -37,32 +45,40 @@ namespace detail {
 
 // Implements the interface on a session. Fencing tokens keep a late release from freeing another
 // holder's lock.
+//
+// A release during the minimum hold only shortens the grant, so that the ledger ends the hold
+// whatever becomes of this process. To take the key again, this node renews that grant, which
+// leaves no gap for another node.
 class SessionLock : public DistributedLock {
  public:
   ~SessionLock() override {
-    for (const auto& [key, grants] : grants_)
-      tenure_session_release_later(session_.get(), bytes(key), grants.back().token);
+    for (const auto& [key, grants] : grants_) release_later(key, grants.back());
+    if (releaser_.joinable()) releaser_.join();
   }
 
   /// Acquires the lock and never renews it. Returns false if the lock is held, and after an error,
   /// such as a TTL outside 100 ms to 48 h or a lack of quorum. See lastError().
   bool tryAcquire(const std::string& key, int64_t ttl_ms) override {
+    return tryAcquireAtLeast(key, ttl_ms, milliseconds::zero());
+  }
+
+  bool tryAcquireAtLeast(const std::string& key, int64_t ttl_ms, milliseconds min_hold) override {
     last_error().reset();
-    LockOptions options;
-    options.ttl = milliseconds(ttl_ms);
-    options.manual = true;
-    auto grant = session_.try_acquire(key, options);
-    if (!grant) {
-      const Status status = grant.error().status();
+    const milliseconds ttl(ttl_ms);
+    const Clock::time_point requested = Clock::now();
+    const Result<uint64_t> token = acquire(key, ttl);
+    if (!token) {
+      const Status status = token.error().status();
       if (status != Status::Busy && status != Status::LockDelay)
-        report("tryAcquire", key, grant.error());
+        report("tryAcquire", key, token.error());
       return false;
     }
+    const auto hold_end = Clock::now() + std::clamp(min_hold, milliseconds::zero(), ttl);
     const std::lock_guard<std::mutex> lock(mutex_);
     auto& grants = grants_[key];
     if (const auto own = find_own(grants); own != grants.end()) grants.erase(own);
     if (grants.size() == grants_per_key) grants.erase(grants.begin());
-    grants.push_back({std::this_thread::get_id(), grant->detach()});
+    grants.push_back({std::this_thread::get_id(), *token, hold_end, requested + ttl});
     return true;
   }
 
@@ -70,13 +86,15 @@ class SessionLock : public DistributedLock {
   /// whose grant has expired therefore does not release the lock of its successor.
   void release(const std::string& key) override {
     last_error().reset();
-    const auto token = take_token(key);
-    if (!token) return;
-    const auto released = session_.release(key, *token);
+    const auto grant = take_grant(key);
+    if (!grant) return;
+    const bool is_early = Clock::now() < grant->hold_end;
+    const auto done = is_early ? shorten(key, *grant) : session_.release(key, grant->token);
+    if (done && is_early) keep(key, *grant);
     // NotHolder means that the lock has expired. After other errors, retry in the background.
-    if (released || released.error().status() == Status::NotHolder) return;
-    report("release", key, released.error());
-    tenure_session_release_later(session_.get(), bytes(key), *token);
+    if (done || done.error().status() == Status::NotHolder) return;
+    report("release", key, done.error());
+    release_later(key, *grant);
   }
 
   /// Returns the holder, or an empty string if the lock is free or the query fails. See
@@ -100,31 +118,112 @@ class SessionLock : public DistributedLock {
   static constexpr milliseconds session_ttl{172'800'000};
 
  private:
+  using Clock = std::chrono::steady_clock;
   struct ThreadGrant {
     std::thread::id thread;
     uint64_t token;
+    Clock::time_point hold_end, ttl_end;
   };
   // Oldest first. All but the last have expired.
   using ThreadGrants = std::vector<ThreadGrant>;
   // Bounds the memory of a host that lets its locks expire instead of releasing them.
   static constexpr size_t grants_per_key = 64;
+  static constexpr milliseconds min_ttl{100};
 
   static ThreadGrants::iterator find_own(ThreadGrants& grants) {
     const auto is_own = [](const ThreadGrant& g) { return g.thread == std::this_thread::get_id(); };
     return std::find_if(grants.begin(), grants.end(), is_own);
   }
-  std::optional<uint64_t> take_token(const std::string& key) {
+  std::optional<ThreadGrant> take_grant(const std::string& key) {
     const std::lock_guard<std::mutex> lock(mutex_);
     const auto entry = grants_.find(key);
     if (entry == grants_.end()) return std::nullopt;
     auto& grants = entry->second;
     auto grant = find_own(grants);
     if (grant == grants.end()) --grant;
-    const uint64_t token = grant->token;
+    const ThreadGrant taken = *grant;
     grants.erase(grant);
     if (grants.empty()) grants_.erase(entry);
-    return token;
+    return taken;
   }
+
+  // Remembers a released grant whose hold continues, and forgets those whose hold has ended.
+  void keep(const std::string& key, const ThreadGrant& grant) {
+    const std::lock_guard<std::mutex> lock(mutex_);
+    kept_[key] = grant;
+    if (kept_.size() < 2 * kept_after_sweep_) return;
+    const Clock::time_point now = Clock::now();
+    for (auto kept = kept_.begin(); kept != kept_.end();)
+      kept = kept->second.hold_end < now ? kept_.erase(kept) : std::next(kept);
+    kept_after_sweep_ = kept_.size();
+  }
+  std::optional<ThreadGrant> take_kept(const std::string& key) {
+    const std::lock_guard<std::mutex> lock(mutex_);
+    const auto kept = kept_.extract(key);
+    return kept ? std::optional(kept.mapped()) : std::nullopt;
+  }
+  Result<void> renew(const std::string& key, uint64_t token, milliseconds ttl) {
+    return call(tenure_session_renew, session_.get(), key, token, ttl, nullptr);
+  }
+
+  Result<uint64_t> acquire(const std::string& key, milliseconds ttl) {
+    if (auto kept = take_kept(key); kept && Clock::now() < kept->hold_end) {
+      const auto renewed = renew(key, kept->token, ttl);
+      if (renewed) return kept->token;
+      const Error& error = renewed.error();
+      if (error.status() != Status::NotHolder) {
+        if (error.maybe_applied()) {
+          kept->ttl_end = Clock::time_point::max();
+          release_later(key, *kept);
+        } else {
+          keep(key, *kept);
+        }
+        return error;
+      }
+    }
+    LockOptions options;
+    options.ttl = ttl;
+    options.manual = true;
+    auto grant = session_.try_acquire(key, options);
+    if (!grant) return grant.error();
+    return grant->detach();
+  }
+
+  // Makes the grant expire at the end of its hold, unless it expires by then anyway.
+  Result<void> shorten(const std::string& key, const ThreadGrant& grant) {
+    const Clock::time_point now = Clock::now();
+    const milliseconds rest =
+        std::max(std::chrono::ceil<milliseconds>(grant.hold_end - now), min_ttl);
+    return now + rest < grant.ttl_end ? renew(key, grant.token, rest) : Result<void>();
+  }
+  // The grant is never taken again, because a request that has failed may still reach the ledger.
+  void release_later(const std::string& key, const ThreadGrant& grant) {
+    if (Clock::now() >= grant.hold_end)
+      return tenure_session_release_later(session_.get(), bytes(key), grant.token);
+    const std::lock_guard<std::mutex> lock(mutex_);
+    unreleased_.emplace_back(key, grant);
+    if (unreleased_.size() > 1) return;
+    if (releaser_.joinable()) releaser_.join();
+    releaser_ = std::thread([this] {
+      for (std::unique_lock<std::mutex> queue(mutex_); !unreleased_.empty();) {
+        const auto next = unreleased_.front();
+        queue.unlock();
+        shorten_or_release(next.first, next.second);
+        queue.lock();
+        unreleased_.pop_front();
+      }
+    });
+  }
+  // Retries until the hold has ended. From then on, the library can retry a plain release.
+  void shorten_or_release(const std::string& key, const ThreadGrant& grant) {
+    for (; Clock::now() < grant.hold_end; std::this_thread::sleep_for(min_ttl)) {
+      const auto done = shorten(key, grant);
+      if (done) return;
+      if (!done.error().retriable() && !done.error().maybe_applied()) break;
+    }
+    tenure_session_release_later(session_.get(), bytes(key), grant.token);
+  }
+
   static std::optional<Error>& last_error() {
     thread_local std::optional<Error> error;
     return error;
@@ -141,6 +240,11 @@ class SessionLock : public DistributedLock {
   std::string node_id_;
   std::mutex mutex_;
   std::map<std::string, ThreadGrants> grants_;
+  std::map<std::string, ThreadGrant> kept_;
+  size_t kept_after_sweep_ = 0;
+  // The thread runs for as long as the queue has an entry.
+  std::deque<std::pair<std::string, ThreadGrant>> unreleased_;
+  std::thread releaser_;
 };
 
 }  // namespace detail
@@ -183,9 +287,21 @@ class InProcessLock final : public detail::SessionLock {
 /// that Tenure's Orchestrator holds for a job expires with that job's lease.
 class ClusterLock final : public detail::SessionLock {
  public:
+  /// Whether open() accepts an in-memory node, whose locks exclude no other process.
+  enum class InMemory { Reject, Allow };
+
   /// @param node Must outlive the lock.
   /// @param name The holder ID that others see. Use a different ID in each process.
-  static Result<std::unique_ptr<ClusterLock>> open(const Node& node, std::string name) {
+  /// @param in_memory Unless this is `Allow`, an in-memory node is Status::InvalidArgument.
+  static Result<std::unique_ptr<ClusterLock>> open(const Node& node, std::string name,
+                                                   InMemory in_memory = InMemory::Reject) {
+    const auto status = node.status();
+    if (!status) return status.error();
+    if (in_memory == InMemory::Reject && status->find(R"("engine":"memory")") != status->npos) {
+      return Error(Status::InvalidArgument,
+                   "cannot open a ClusterLock: the node is in memory, so its locks are private to "
+                   "this process; use tenure::connect(), or InProcessLock within one process");
+    }
     auto session = node.open_session(name, session_ttl);
     if (!session) return session.error();
     return std::unique_ptr<ClusterLock>(new ClusterLock(std::move(*session), std::move(name)));
@@ -201,15 +317,24 @@ class ClusterLock final : public detail::SessionLock {
 ///     orchestrator.setDistributedLock(
 ///         std::make_shared<tenure::LockAdapter<IDistributedLock>>(std::move(lock)));
 ///
+/// ThemisDB releases a schedule's lock when the job ends, so a node whose timer fires later would
+/// run the tick again. The adapter therefore keeps a released key from other nodes for a minimum
+/// time after its acquisition, like ShedLock's `lockAtLeastFor`. Meanwhile this node is the holder,
+/// and may acquire the key again. The hold outlasts the adapter and its process, but not the TTL.
+///
 /// @tparam Interface Declares the first four methods of DistributedLock as virtual.
 template <class Interface>
 class LockAdapter final : public Interface {
  public:
   /// @param lock Must not be null.
-  explicit LockAdapter(std::shared_ptr<tenure::DistributedLock> lock) : lock_(std::move(lock)) {}
+  /// @param min_hold Must exceed the skew between the nodes' timers, and should be less than the
+  ///   time between two ticks. With zero, release() frees the key at once.
+  explicit LockAdapter(std::shared_ptr<tenure::DistributedLock> lock,
+                       milliseconds min_hold = milliseconds(30'000))
+      : lock_(std::move(lock)), min_hold_(min_hold) {}
 
   bool tryAcquire(const std::string& key, int64_t ttl_ms) override {
-    return lock_->tryAcquire(key, ttl_ms);
+    return lock_->tryAcquireAtLeast(key, ttl_ms, min_hold_);
   }
   void release(const std::string& key) override { lock_->release(key); }
   std::string getHolderNodeId(const std::string& key) const override {
@@ -219,6 +344,7 @@ class LockAdapter final : public Interface {
 
  private:
   std::shared_ptr<tenure::DistributedLock> lock_;
+  milliseconds min_hold_;
 };
 
 }  // namespace tenure

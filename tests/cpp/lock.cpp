@@ -18,7 +18,73 @@ class NeverGranted : public tenure::DistributedLock {
   std::string nodeId() const override { return "nobody"; }
 };
 
+using Adapter = tenure::LockAdapter<tenure::DistributedLock>;
+constexpr int64_t four_hours_ms = 4h / 1ms;
+
+static void cluster_lock_rejects_a_private_node() {
+  using tenure::ClusterLock;
+  const auto node = tenure::Node::open().value();
+  const auto rejected = ClusterLock::open(node, "a");
+  CHECK(!rejected && rejected.error().status() == tenure::Status::InvalidArgument);
+  CHECK(rejected.error().message().find("InProcessLock") != std::string_view::npos);
+  CHECK(ClusterLock::open(node, "a", ClusterLock::InMemory::Allow).value()->tryAcquire("k", 1000));
+}
+
+static void adapter_keeps_a_released_key() {
+  const auto domain = tenure::InProcessLock::domain().value();
+  const auto open = [&](const char* name) {
+    return tenure::InProcessLock::open(domain, name).value();
+  };
+  const auto observer = domain->session().value();
+  const auto remaining = [&](const char* key) {
+    const auto holder = observer.holder(key).value();
+    return holder ? holder->remaining : 0ms;
+  };
+  Adapter rival(open("rival"));
+  {
+    Adapter a(open("a"), 1h);
+    CHECK(a.tryAcquire("job", four_hours_ms) && !a.tryAcquire("job", four_hours_ms));
+    a.release("job");
+    a.release("job");
+    CHECK(!rival.tryAcquire("job", 1000) && rival.getHolderNodeId("job") == "a");
+    CHECK(remaining("job") > 50min && remaining("job") < 61min);
+    // The node takes the key again, once, for the whole TTL. A bad request changes nothing.
+    CHECK(!a.tryAcquire("job", -1) && remaining("job") < 61min);
+    CHECK(a.tryAcquire("job", four_hours_ms) && !a.tryAcquire("job", four_hours_ms));
+    CHECK(remaining("job") > 3h);
+    a.release("job");
+    CHECK(a.tryAcquire("short", 10min / 1ms) && a.tryAcquire("unreleased", four_hours_ms));
+    a.release("short");
+    CHECK(remaining("short") > 5min && remaining("short") < 11min);
+  }
+  for (const char* key : {"job", "unreleased"})
+    CHECK(!rival.tryAcquire(key, 1000) && remaining(key) > 50min && remaining(key) < 61min);
+
+  // The default hold is 30 s, and the ledger ends a hold.
+  const auto start = std::chrono::steady_clock::now();
+  const auto elapsed = [&] { return std::chrono::steady_clock::now() - start; };
+  CHECK(rival.tryAcquire("default", four_hours_ms));
+  rival.release("default");
+  const auto rest = remaining("default");
+  CHECK(rest < 31s && rest + elapsed() > 29s);
+  CHECK(Adapter(open("b"), 300ms).tryAcquire("brief", four_hours_ms));
+  WAIT_UNTIL(rival.tryAcquire("brief", 1000));
+  CHECK(elapsed() >= 300ms);
+
+  // After the hold, or without one, a release frees the key at once.
+  for (const auto hold : {0ms, 10ms}) {
+    Adapter c(open("c"), hold);
+    CHECK(c.tryAcquire("long", four_hours_ms));
+    std::this_thread::sleep_for(hold);
+    c.release("long");
+    CHECK(c.getHolderNodeId("long").empty());
+  }
+}
+
 int main() {
+  cluster_lock_rejects_a_private_node();
+  adapter_keeps_a_released_key();
+
   auto domain = tenure::InProcessLock::domain();
   CHECK(domain);
   auto first = tenure::InProcessLock::open(*domain, "node-a");

@@ -40,7 +40,7 @@ static tenure::Schedule singleton(const char* id, const char* kind) {
 static void ttl_of_the_lock(const tenure::Node& node, tenure::Orchestrator& orchestrator) {
   auto observer = node.session().value();
   const std::shared_ptr<tenure::DistributedLock> lock =
-      tenure::ClusterLock::open(node, "a").value();
+      tenure::ClusterLock::open(node, "a", tenure::ClusterLock::InMemory::Allow).value();
   const auto ttl_during_a_run = [&](std::shared_ptr<tenure::DistributedLock> used) {
     std::atomic<tenure::milliseconds> ttl{};
     CHECK(

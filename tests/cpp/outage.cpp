@@ -42,8 +42,19 @@ int main(int, char** argv) {
   lock->release("stale");
   CHECK(lock->getHolderNodeId("stale") == "themis");
 
+  // One hold outlasts the outage, and the other ends during it.
+  using Adapter = tenure::LockAdapter<tenure::DistributedLock>;
+  Adapter patient(tenure::ClusterLock::open(node, "patient").value(), 1h);
+  Adapter brief(tenure::ClusterLock::open(node, "brief").value(), 5s);
+  CHECK(patient.tryAcquire("kept", 4h / 1ms) && patient.tryAcquire("retaken", 4h / 1ms));
+  patient.release("retaken");
+  CHECK(brief.tryAcquire("freed", 4h / 1ms));
+
   auto released = session.acquire("released").value(), held = session.acquire("held").value();
   request("stop");
+  brief.release("freed");
+  patient.release("kept");
+  CHECK(!patient.tryAcquire("retaken", 4h / 1ms));
   auto waiter = std::async(std::launch::async, [&] { return session.acquire("awaited"); });
   CHECK(status(held.renew(10s)) != Status::Ok);
   CHECK(status(released.release()) == Status::Unavailable);
@@ -76,5 +87,11 @@ int main(int, char** argv) {
   CHECK(status(waiter.get()) == Status::Ok);
   WAIT_UNTIL(lock->tryAcquire("day", 10'000));
   WAIT_UNTIL(lock->tryAcquire("released", 10'000));
+  WAIT_UNTIL(lock->tryAcquire("freed", 10'000));
+  const auto observer = node.open_session("observer", 1h).value();
+  for (const char* key : {"kept", "retaken"}) {
+    WAIT_UNTIL(observer.holder(key).value().value().remaining < 61min);
+    CHECK(!lock->tryAcquire(key, 10'000) && lock->getHolderNodeId(key) == "patient");
+  }
   tenure::clear_log().value();
 }

@@ -135,6 +135,7 @@ EXPORT int32_t plugin_open_distributed(const char* node_id, tenure_node* out_nod
   if (!lock) return static_cast<int32_t>(lock.error().status());
   // The adapter hides the lock's session, and leaves the four methods.
   auto service = std::make_shared<tenure::DistributedLockService>(
-      std::make_shared<tenure::LockAdapter<tenure::DistributedLock>>(std::move(*lock)));
+      std::make_shared<tenure::LockAdapter<tenure::DistributedLock>>(std::move(*lock),
+                                                                     tenure::milliseconds::zero()));
   return opened(tenure::open_with_service(std::move(service)), out_node, err);
 }

@@ -283,7 +283,8 @@ def test_killed_lease_holder_delays_a_change_by_at_most_its_ttl(member, store, t
         assert (change.result.converged, store.objects[1]) == (True, ("orders", b"v3"))
 
 
-def test_guide_example_resumes_after_a_restart(program, tmp_path):
+def test_guide_example_resumes_after_a_restart(program, tmp_path, service, monkeypatch):
+    monkeypatch.setenv("TENURE_CONNECT", service.address)
     text = re.findall(r"^```python\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)[0]
     for _ in range(2):
         result = program(text, cwd=tmp_path)

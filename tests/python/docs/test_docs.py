@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import doctest
+import re
 import sys
 from unittest import mock
 
@@ -19,6 +20,7 @@ pytestmark = pytest.mark.suite("variants")
 
 COMPILERS = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}
 REFRESH_WINDOW = '{"gate.refresh_window_ms", "10000"}'
+DEV_CLUSTER = 'connect("127.0.0.1:7001"'
 
 
 def standalone(*languages):
@@ -55,7 +57,7 @@ def run_in_harness(prefix, directory, harness, snippets, *flags, arguments=()):
 @pytest.mark.parametrize("block", standalone("python"))
 def test_python_snippet_runs(program, block, tmp_path, request, monkeypatch):
     text = block.text
-    if ".connect()" in text and ".Node(" not in text:
+    if re.search(r"tenure(\.aio)?\.connect\(", text) and ".Node(" not in text:
         monkeypatch.setenv("TENURE_CONNECT", request.getfixturevalue("service").address)
     # A busy machine may stall for longer than a 3 s lease or a gate's refresh window.
     text = text.replace("ttl=3.0", f"ttl={scaled(30.0)}")
@@ -82,9 +84,12 @@ def test_documented_partition_test_passes(tmp_path):
 
 
 @pytest.mark.parametrize("block", standalone("c", "cpp"))
-def test_native_program_compiles_and_runs(prefix, tmp_path, block):
+def test_native_program_compiles_and_runs(prefix, tmp_path, block, request):
     # A busy machine may stall a gate for longer than its refresh window.
     text = block.text.replace('gate("writes")', f'gate("writes", {{{REFRESH_WINDOW}}})')
+    if DEV_CLUSTER in text:
+        address = request.getfixturevalue("service").address
+        text = text.replace(DEV_CLUSTER, f'connect("{address}"')
     output = compile_and_run(prefix, tmp_path, block.language, text)
     if '"acknowledged"' in text:
         assert "acknowledged" in output.splitlines()
@@ -206,7 +211,7 @@ def test_event_loop_routes_by_its_watch_and_replies_in_order(prefix, tmp_path):
 ORCHESTRATOR_GUIDE_MAIN = """
 #include "check.h"
 int main() {
-  auto node = tenure::Node::open();
+  auto node = tenure::Node::open({{"data_dir", "ledger"}});
   if (!node) return 1;
   {
     tenure::DatabaseMaintenanceOrchestrator themis(*node);
@@ -310,6 +315,18 @@ def test_conformance_guide_adapter_passes_a_check(tmp_path):
     (tmp_path / "my-server").symlink_to(native.built(TARGET / "kvgate/kvgate", "server"))
     check = "test_server.py::test_conformance[failover-sync]"
     native.run([sys.executable, "-m", "pytest", check], 4 * LIMIT, cwd=tmp_path)
+
+
+@pytest.mark.parametrize(
+    "guide", ["catalog", "cron", "leader-election", "locks", "themisdb", "web-applications"]
+)
+def test_guide_for_several_processes_opens_no_private_node(guide):
+    """Two copies of such a program would each get every lock."""
+    blocks = [block for block in BLOCKS if block.location.startswith(f"docs/guides/{guide}.md")]
+    assert blocks
+    opens_a_node = re.compile(r"\bNode(::open)?\(|tenure_node_open\(")
+    private = [b.location for b in blocks if opens_a_node.search(b.text) and "peers" not in b.text]
+    assert private == []
 
 
 def test_programs_are_found():
