@@ -6,13 +6,14 @@ use super::error::{Error, Result};
 
 /// A source of random numbers.
 pub trait Rng: Send {
-    /// Returns 64 random bits.
+    /// Returns 64 random bits for a delay, a choice or an ID. They may be predictable.
     fn next_u64(&mut self) -> u64;
 
-    /// Returns 128 random bits, for example for a nonce.
-    fn next_u128(&mut self) -> u128 {
-        (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
-    }
+    /// Returns 128 bits for a secret, a key, a challenge or the ID of a disk or a cluster.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::Io`] if the operating system's generator fails.
+    fn secret(&mut self) -> Result<u128>;
 
     /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: u64) -> u64 {
@@ -31,35 +32,36 @@ pub trait Rng: Send {
 /// The operating system's generator.
 #[derive(Debug)]
 pub struct SystemRng {
-    fallback: SeededRng,
+    /// Keeps timers and retries working if the system's generator fails. It makes no secret.
+    jitter: SeededRng,
 }
 
 impl SystemRng {
-    /// Creates a generator, and seeds its fallback from the operating system.
+    /// Creates a generator.
     ///
     /// # Errors
     /// [`crate::base::Status::Io`] if the operating system's generator fails.
     pub fn new() -> Result<SystemRng> {
-        let mut seed = [0u8; 8];
-        fill(&mut seed)?;
-        Ok(SystemRng { fallback: SeededRng::new(u64::from_ne_bytes(seed)) })
+        Ok(SystemRng { jitter: SeededRng::new(u64::from_ne_bytes(system_bytes()?)) })
     }
 }
 
 impl Rng for SystemRng {
     fn next_u64(&mut self) -> u64 {
-        let mut bytes = [0u8; 8];
-        match fill(&mut bytes) {
-            Ok(()) => u64::from_ne_bytes(bytes),
-            // The operating system's generator worked in `new`, but has failed now. Use the
-            // fallback, so that random IDs are still distinct.
-            Err(_) => self.fallback.next_u64(),
-        }
+        // The copies of a cloned machine would draw the same numbers from `jitter`.
+        system_bytes().map_or_else(|_| self.jitter.next_u64(), u64::from_ne_bytes)
+    }
+
+    fn secret(&mut self) -> Result<u128> {
+        system_bytes().map(u128::from_ne_bytes)
     }
 }
 
-fn fill(bytes: &mut [u8]) -> Result<()> {
-    getrandom::getrandom(bytes).map_err(|e| Error::io("cannot read random numbers", &e.into()))
+fn system_bytes<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::getrandom(&mut bytes)
+        .map_err(|e| Error::io("cannot read random numbers", &e.into()))?;
+    Ok(bytes)
 }
 
 /// SplitMix64: small, seedable, good enough for jitter and tests. Not for secrets.
@@ -73,6 +75,11 @@ impl SeededRng {
     pub fn new(seed: u64) -> SeededRng {
         SeededRng(seed)
     }
+
+    /// Returns the next 128 bits of the sequence.
+    pub fn next_u128(&mut self) -> u128 {
+        (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
+    }
 }
 
 impl Rng for SeededRng {
@@ -82,5 +89,9 @@ impl Rng for SeededRng {
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
+    }
+
+    fn secret(&mut self) -> Result<u128> {
+        Ok(self.next_u128())
     }
 }

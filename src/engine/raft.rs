@@ -365,7 +365,7 @@ impl RaftEngine {
         let (cluster, network_cell) =
             (options.cluster.clone(), Arc::new(OnceLock::<Arc<PeerNetwork>>::new()));
         let opened = network_cell.clone();
-        let (instance_id, timeout, observer) = (rng.next_u128() | 1, options.timeout, core.clone());
+        let (instance_id, timeout, observer) = (rng.secret()? | 1, options.timeout, core.clone());
         let consensus = Consensus::open(kind == EngineKind::Member, move || async move {
             let (name, server) = (options.node.as_str().to_owned(), PeerServer::default());
             let mut consensus_options = ConsensusOptions {

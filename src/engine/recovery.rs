@@ -58,7 +58,7 @@ fn commit(
     known_token: u64,
     rng: &mut dyn Rng,
 ) -> Result<()> {
-    let incarnation = rng.next_u128().max(1);
+    let incarnation = rng.secret()?.max(1);
     survivor.recover(
         state,
         (incarnation, known_token),

@@ -79,7 +79,7 @@ pub fn restore_snapshot(
 
     let mut rng = SystemRng::new()?;
     let (incarnation, segment_bytes) =
-        (rng.next_u128().max(1), config.number("wal_segment_bytes")?);
+        (rng.secret()?.max(1), config.number("wal_segment_bytes")?);
     let mut last_token = None;
     // The directory becomes valid only after `populate` has succeeded, so a crash cannot leave a
     // member with part of the state.

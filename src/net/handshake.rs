@@ -220,7 +220,7 @@ pub(super) async fn dial(
             );
         };
         let Challenge { nonce } = codec::decode(EnvelopeKind::NetChallenge, &frame, HELLO_MAX)?;
-        let own_nonce = lock(&shared.rng).next_u128();
+        let own_nonce = lock(&shared.rng).secret()?;
         send_frame(
             &mut stream,
             &secret.prove(Prover::Dialler, nonce, &encoded_hello, own_nonce)?,
@@ -324,7 +324,7 @@ async fn challenge(
     hello: &[u8],
     address: &str,
 ) -> std::result::Result<std::result::Result<u128, ConnectionRejection>, HandshakeError> {
-    let nonce = lock(&shared.rng).next_u128();
+    let nonce = lock(&shared.rng).secret()?;
     send_frame(stream, &codec::encode(EnvelopeKind::NetChallenge, &Challenge { nonce })?, address)
         .await?;
     let proof = read_proof(stream, address).await?;

@@ -35,6 +35,10 @@ impl Rng for SharedRng {
     fn next_u64(&mut self) -> u64 {
         lock(&self.0.0.rng).next_u64()
     }
+
+    fn secret(&mut self) -> Result<u128> {
+        lock(&self.0.0.rng).secret()
+    }
 }
 
 impl NetCore {

@@ -223,10 +223,10 @@ impl Node {
         self.cluster_engine()?;
         let context = &self.0.context;
         let op = match change {
-            GossipKeyChange::Install => GossipKeyOp::Install(context.gossip_secret()),
+            GossipKeyChange::Install => GossipKeyOp::Install(context.gossip_secret()?),
             GossipKeyChange::Use(key) => GossipKeyOp::Use(key),
             GossipKeyChange::Remove(key) => GossipKeyOp::Remove(key),
-            GossipKeyChange::Rotate => GossipKeyOp::Rotate(context.gossip_secret()),
+            GossipKeyChange::Rotate => GossipKeyOp::Rotate(context.gossip_secret()?),
         };
         let op = GossipOp::Keys(op);
         match context.engine.execute_op(SessionId(0), op)? {
@@ -293,7 +293,7 @@ impl Node {
         }
         let mut token = String::with_capacity(64);
         for _ in 0..2 {
-            let _ = write!(token, "{:032x}", self.0.context.nonce());
+            let _ = write!(token, "{:032x}", self.0.context.secret()?);
         }
         let hash = crate::consensus::token_digest(&token);
         engine.admin(AdminCommand::CreateJoinToken {

@@ -407,7 +407,7 @@ pub(super) fn client(
     Ok(client::ClusterLinkOptions {
         cluster: config.get("cluster_id")?.to_owned(),
         name: name.as_str().to_owned(),
-        instance_id: env.rng.next_u128() | 1,
+        instance_id: env.rng.secret()? | 1,
         addresses,
         transport: Arc::new(Tcp(TcpOptions::default())),
         security,

@@ -110,6 +110,10 @@ impl Rng for NodeRng<'_> {
     fn next_u64(&mut self) -> u64 {
         self.0.with_rng(|rng| rng.next_u64())
     }
+
+    fn secret(&mut self) -> Result<u128> {
+        self.0.secret()
+    }
 }
 
 impl NodeContext {
@@ -243,17 +247,23 @@ impl NodeContext {
         self.now().boottime_ns.saturating_add(self.rng().jitter(limit).as_nanos() as u64)
     }
 
+    /// Returns a number that tells one request from another. It may be predictable.
     pub(crate) fn nonce(&self) -> u128 {
-        self.with_rng(|rng| rng.next_u128())
+        self.with_rng(|rng| (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64()))
+    }
+
+    /// See [`Rng::secret`].
+    pub(super) fn secret(&self) -> Result<u128> {
+        self.with_rng(|rng| rng.secret())
     }
 
     /// Generates a gossip encryption key.
-    pub(super) fn gossip_secret(&self) -> GossipSecret {
+    pub(super) fn gossip_secret(&self) -> Result<GossipSecret> {
         let mut secret = GossipSecret::default();
         for half in secret.0.chunks_exact_mut(16) {
-            half.copy_from_slice(&self.nonce().to_le_bytes());
+            half.copy_from_slice(&self.secret()?.to_le_bytes());
         }
-        secret
+        Ok(secret)
     }
 
     /// Runs a job that waits for the disk, without blocking the calling thread.

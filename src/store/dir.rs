@@ -265,7 +265,7 @@ impl DataDir {
                 let fresh = DirectoryIdentity {
                     cluster_id: owner.cluster_id.to_owned(),
                     node_id,
-                    disk_id: rng.next_u128(),
+                    disk_id: rng.secret()?,
                     generation: 0,
                     open_count: 0,
                     complete: false,

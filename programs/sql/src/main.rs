@@ -117,7 +117,7 @@ fn add_user(name: &str, class: UserClass, context: &Context) -> Result<Exit> {
             format!("cannot add user {name}: the password must be non-empty printable ASCII");
         return Err(Error::failed("password", message));
     }
-    let verifier = Verifier::new(password, &SystemRng::new()?.next_u128().to_be_bytes());
+    let verifier = Verifier::new(password, &SystemRng::new()?.secret()?.to_be_bytes());
     let entry = format!("{name}:{}:{verifier}", class.as_str());
     context.out.value(&json!({ "entry": entry }), &entry)?;
     Ok(Exit::SUCCESS)

@@ -298,7 +298,7 @@ impl DirectoryMirror {
     /// the ledger adopts if a key rotation is due.
     fn register(&self, state: &mut MirrorState) -> Result<()> {
         let session = self.session.id();
-        let (address, secret) = (self.address.clone(), self.session.context.gossip_secret());
+        let (address, secret) = (self.address.clone(), self.session.context.gossip_secret()?);
         let request = Request { session, seq: 0, op: GossipOp::Join { address, secret }.into() };
         let result = self.session.context.engine.execute(&request);
         let error = match result {

@@ -57,6 +57,8 @@ pub type PeerSubscriber = Box<dyn Fn(&PeerChange) + Send + Sync>;
 struct PeerServiceState {
     detector: Detector,
     sealer: DatagramSealer,
+    /// Set while another process may have the sealer's key. Nothing is sent meanwhile.
+    needs_rekey: bool,
     drops: DropCounts,
     sent: u64,
     received: u64,
@@ -132,7 +134,8 @@ impl PeerService {
         let now_ms = settings.clock.boottime_ns() / NS_PER_MS;
         let state = PeerServiceState {
             detector: Detector::new(now_ms, settings.detector, &own, rng.next_u64()),
-            sealer: DatagramSealer::new(&settings.cluster, &own.name, rng.next_u64()),
+            sealer: DatagramSealer::new(&settings.cluster, &own.name, rng.secret()? as u64),
+            needs_rekey: false,
             drops: DropCounts::default(),
             sent: 0,
             received: 0,
@@ -208,9 +211,8 @@ impl PeerService {
     /// Rekeys this process's outgoing datagrams. Call it after the machine is restored or cloned,
     /// because two processes must never encrypt with the same key.
     pub fn rekey(&self) {
-        match SystemRng::new() {
-            Ok(mut rng) => lock(&self.core.state).sealer.set_instance_id(rng.next_u64()),
-            Err(error) => tracing::error!(%error, "cannot rekey gossip datagrams"),
+        if let Err(error) = lock(&self.core.state).rekey() {
+            tracing::error!(%error, "cannot rekey gossip datagrams; sending none until it works");
         }
     }
 
@@ -256,6 +258,13 @@ impl PeerServiceCore {
 }
 
 impl PeerServiceState {
+    fn rekey(&mut self) -> Result<()> {
+        self.needs_rekey = true;
+        self.sealer.set_instance_id(SystemRng::new()?.secret()? as u64);
+        self.needs_rekey = false;
+        Ok(())
+    }
+
     /// Decrypts a datagram and passes its message to the detector.
     fn receive(&mut self, now_ms: u64, datagram: &mut [u8]) -> GossipOutputs {
         self.received += 1;
@@ -362,7 +371,8 @@ impl PeerTask {
                 GossipRejection::Unlisted => DropReason::Unlisted,
             });
         }
-        for outgoing in outputs.messages {
+        let may_send = !state.needs_rekey || state.rekey().is_ok();
+        for outgoing in outputs.messages.into_iter().filter(|_| may_send) {
             if let Some(datagram) = state.sealer.seal(&outgoing.to, &outgoing.message) {
                 self.datagrams.send(&outgoing.address, &datagram);
                 state.sent += 1;

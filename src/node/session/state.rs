@@ -324,7 +324,7 @@ impl SessionState {
 
     /// Builds the request that opens a ledger session or takes over an old one.
     fn open_request(&self) -> Result<Request> {
-        let secret = self.context.nonce();
+        let secret = self.context.secret()?;
         // Persist the secret before opening the session. A crash in between is harmless: the next
         // process finds no session for this secret.
         self.context.persist_secret(&self.name, secret)?;

@@ -82,8 +82,9 @@ pub fn handshake(
     let parts = framed.into_parts();
     let mut channel = Channel::new(runtime, parts.io, parts.read_buf);
 
-    let mut random = SystemRng::new().map_err(|error| io::Error::other(error.to_string()))?;
-    let mut secret = random.next_u128().to_be_bytes().to_vec();
+    let secret = SystemRng::new().and_then(|mut rng| rng.secret());
+    let mut secret =
+        secret.map_err(|error| io::Error::other(error.to_string()))?.to_be_bytes().to_vec();
     if version == ProtocolVersion::PROTOCOL3_0 {
         secret.truncate(4);
     }
