@@ -71,6 +71,16 @@ pub(super) fn map() -> Result<GateRef> {
     Ok(unsafe { GateRef::from_ptr(NonNull::new_unchecked(cell)) })
 }
 
+#[cfg(test)]
+impl GateRef {
+    /// Gives the pages of a gate that has been shut down back to the kernel, for a simulator that
+    /// creates millions of gates. The gate then reads as it does in a forked child.
+    pub(crate) fn free_pages(self) {
+        // SAFETY: the range is the gate's own mapping, which stays mapped. A zeroed gate is valid.
+        unsafe { libc::madvise(self.as_ptr().cast_mut().cast(), BYTES, libc::MADV_DONTNEED) };
+    }
+}
+
 /// Returns a disabled gate that belongs to no node, and that a fork does not close.
 pub(super) fn standalone() -> GateRef {
     #[repr(C, align(64))]

@@ -1,4 +1,4 @@
-//! Deterministic simulation of replica groups and shards: the real ledger, shard drivers and
+//! Deterministic simulation of replica groups and shards: the real ledger, shard drivers, gates and
 //! acknowledgement trackers, with modelled hosts, clients and faults.
 //!
 //! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. A node's leases
@@ -15,7 +15,8 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`cluster`] | the ledger, the machines and the event queue |
-//! | [`process`] | a node's session, leases and gates; executes the shard driver's commands |
+//! | [`process`] | a node's session and leases; executes the shard driver's commands |
+//! | [`gates`] | the real gates, on the machines' clocks |
 //! | [`host`] | callbacks, logs and replication |
 //! | [`promises`] | the links between servers, and the gates that promises keep open |
 //! | [`copies`] | shard copies |
@@ -43,6 +44,7 @@ mod failing;
 mod failsafe;
 mod faults;
 mod fleet;
+mod gates;
 mod host;
 mod liveness;
 mod process;

@@ -2,7 +2,7 @@
 //!
 //! After every simulation event, each shard has at most one server that accepts writes. That server
 //! has every acknowledged write. In a `sync` group, the proven in-sync replicas have those writes
-//! too.
+//! too. A gate lets no write be acknowledged once its lease has expired in the ledger.
 //!
 //! For every promotion, the ledger records a history event that states the maximum loss. The new
 //! primary may lack a write only if both this event and the group's mode allow that loss.
@@ -245,8 +245,15 @@ impl Cluster {
         let mut open_gates = BTreeSet::new();
         for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
             let (table, machine) = (process.driver.table(), process.pid.machine);
-            for name in process.leases.keys().filter(|g| process.is_open(g, self.now_us)) {
+            for (name, gate) in &process.gates {
+                // A gate that admits writes also lets them be acknowledged.
+                if gate.confirming_epoch(self.now_us).is_none() {
+                    continue;
+                }
                 assert!(open_gates.insert(name), "{name} has two open gates\n{}", self.describe());
+                if gate.open_epoch(self.now_us).is_none() {
+                    continue;
+                }
                 let (number, data) = (table.group(name).map(|g| g.id), self.data(machine, name));
                 for shard in 0..SHARDS {
                     if table.owner(shard) != number || process.is_fenced(shard) {
@@ -267,6 +274,27 @@ impl Cluster {
                         self.assert_has_required(data, shard, &replica.node);
                     }
                 }
+            }
+        }
+    }
+
+    /// Checks that a grant that has expired in the ledger lets no write be acknowledged, unless
+    /// promises are still valid. The next primary could open its gate at any moment.
+    pub fn check_expiry(&self, token: Token) {
+        for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
+            for (name, lease) in process.leases.iter().filter(|(_, l)| l.token == Some(token)) {
+                let gate = process.gates.get(name);
+                let epoch = gate.and_then(|gate| gate.confirming_epoch(self.now_us));
+                // The clock of a replica that has promised may be 1% fast.
+                let is_promised = lease.promised.is_some_and(|promised| {
+                    self.now_us < promised.sent_us + promised.ttl_us * 100 / 101
+                });
+                assert!(
+                    epoch.is_none() || is_promised,
+                    "the gate of {name} on {} outlasts its lease\n{}",
+                    process.name,
+                    self.describe()
+                );
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::ledger::replication::{
 use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryEvent,
     HistoryQuery, HistoryRange, Ledger, LogEntry, LogId, Op, Outcome, Params, Query, QueryResult,
-    Request, Stamp,
+    Request, Stamp, TerminationReason,
 };
 use crate::replication::{GroupPrimary, MigrationNotice, ReplicationOptions};
 
@@ -258,11 +258,16 @@ impl Cluster {
                         c.on_granted(pid, req, token);
                     })
                 }
-                Event::Lost { session, token, .. } => self.notify(session, move |c, pid| {
-                    // The release confirms a revocation.
-                    c.release_lease(pid, token);
-                    c.on_lease_lost(pid, token);
-                }),
+                Event::Lost { session, token, reason, .. } => {
+                    if let TerminationReason::Expired | TerminationReason::SessionExpired = reason {
+                        self.check_expiry(token);
+                    }
+                    self.notify(session, move |c, pid| {
+                        // The release confirms a revocation.
+                        c.release_lease(pid, token);
+                        c.on_lease_lost(pid, token);
+                    })
+                }
                 _ => {}
             }
         }

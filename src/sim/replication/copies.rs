@@ -129,7 +129,6 @@ impl Cluster {
         // A real connection delivers batches in order, so drop a batch that arrives after a later
         // batch.
         if previous.is_some_and(|batch| batch.number >= number)
-            || !process.is_open(&copy.to, now_us)
             || process.open_epoch(&copy.to, now_us) != Some(copy.target_epoch)
         {
             return;
@@ -139,7 +138,7 @@ impl Cluster {
         assert!(!is_deposed, "a deposed primary of {} is still copying", copy.from);
         let (source_epoch, target_epoch) = epochs;
         process.batches.insert(id, ImportedBatch { source_epoch, target_epoch, number, data });
-        let write = self.add_in_flight(pid, &copy.to, target_epoch);
+        let write = self.add_in_flight(pid, &copy.to);
         let max_us = if self.is_injecting_faults && self.chance(10) { 60_000 } else { 300 };
         let work_us = self.random_between(10, max_us);
         self.schedule_on(pid, work_us, move |c| {

@@ -24,7 +24,7 @@ pub fn armed_group(size: usize, mode: ReplicationMode) -> Cluster {
     c.define("");
     c.has_failsafe = true;
     for machine in 0..size + 2 {
-        c.machines[machine].clock_percent = if machine == 0 { 99 } else { 101 };
+        c.machines[machine].clock.percent = if machine == 0 { 99 } else { 101 };
         c.restart(machine);
     }
     c.run_for(SECOND / 10);

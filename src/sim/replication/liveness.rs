@@ -25,6 +25,9 @@ const BACKOFF_US: u64 = 30 * SECOND;
 pub enum PermanentFault {
     Dead,
     NoLedger,
+    /// Like `NoLedger`, and the process is paused at random times, so that nothing but the
+    /// published deadlines closes its gate.
+    Stalling,
     /// A round trip to the ledger takes longer than a lease lasts.
     SlowLedger,
     HungDisk,
@@ -36,10 +39,11 @@ pub enum PermanentFault {
     NoPromotion,
 }
 
-const FAULTS: [PermanentFault; 9] = [
+const FAULTS: [PermanentFault; 10] = [
     PermanentFault::SlowLedger,
     PermanentFault::Dead,
     PermanentFault::NoLedger,
+    PermanentFault::Stalling,
     PermanentFault::HungDisk,
     PermanentFault::FullDisk,
     PermanentFault::Unhealthy,
@@ -57,6 +61,12 @@ impl Cluster {
         match fault {
             PermanentFault::Dead => self.kill(machine),
             PermanentFault::NoLedger => host.ledger_partition_until_us = FOREVER,
+            PermanentFault::Stalling => {
+                host.ledger_partition_until_us = FOREVER;
+                if host.paused_until_us <= self.now_us && self.rng.below(8) == 0 {
+                    host.paused_until_us = self.now_us + 5 * SECOND;
+                }
+            }
             PermanentFault::SlowLedger => host.ledger_delay_us = 1_200_000,
             PermanentFault::HungDisk => host.storage_fault = Some(StorageFault::Hung),
             PermanentFault::FullDisk => host.storage_fault = Some(StorageFault::Full),
@@ -157,9 +167,8 @@ pub(super) fn simulate(seed: u64) -> &'static str {
     let mode = if seed.is_multiple_of(2) { Sync } else { Async };
     let mut c = Cluster::new(seed, size, ReplicationOptions::default());
     c.define("");
-    if c.chance(60) {
-        c.enable_failsafe();
-    }
+    c.has_failsafe = c.chance(60);
+    c.skew_clocks();
     c.host_params.reports_link = true;
     c.host_params.writes_keep_alives = c.chance(50);
     let config = c.random_settings(mode).require_majority(false);

@@ -6,20 +6,19 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::copies::{CopyJob, ImportedBatch};
+use super::gates::{GateState, GateView, LeaseTerms, MachineClock};
 use super::host::{CallbackFault, Disk, HostGroup, HostRole, StorageFault};
 use super::promises::Tampering;
-use super::writers::PendingWrite;
 use crate::base::time::micros;
-use crate::base::{Error, Key, LocalTime, Rng, SeededRng, SessionId, Status, Token};
+use crate::base::{Error, Key, LocalTime, Result, Rng, SeededRng, SessionId, Status, Token};
+use crate::gate::Publisher;
 use crate::ledger::replication::{
-    DEFAULT_PRIORITY, ExitLock, FailsafeEndpoint, LogPosition, MigrationStep, Persistence,
-    ProcessIdentity, ProcessObservation, ProcessState, ReplicaId, ReplicationMode, ReplicationOp,
-    group_lock_key,
+    DEFAULT_PRIORITY, ExitLock, FailsafeEndpoint, MigrationStep, Persistence, ProcessIdentity,
+    ProcessObservation, ProcessState, ReplicaId, ReplicationMode, ReplicationOp, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
-    AckTracker, CallId, CallResult, DriverCommand, HostCall, NoWrites, ReplicationDriver,
-    ReplicationOptions, WakeupAudit, WriteActivity, WritePath, WritePaths,
+    CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ReplicationOptions, WakeupAudit,
 };
 
 /// Default TTL of a group's lease.
@@ -57,10 +56,8 @@ pub struct Machine {
     start_count: u32,
     /// True if the machine is a copy of another machine, and has the same name.
     pub is_clone: bool,
-    /// Offset of the machine's clock from virtual time.
-    clock_offset_us: u64,
-    /// Rate of that clock.
-    pub clock_percent: u64,
+    /// Change it only together with a restart.
+    pub clock: MachineClock,
     pub disks: BTreeMap<String, Disk>,
     /// The process is paused until this time.
     pub paused_until_us: u64,
@@ -99,13 +96,12 @@ impl Machine {
             process: None,
             start_count: 0,
             is_clone: false,
-            clock_offset_us: rng.below(1 << 40),
+            clock: MachineClock { offset_us: rng.below(1 << 40), percent: 100, slew_percent: 0 },
             disks: BTreeMap::new(),
             paused_until_us: 0,
             ledger_partition_until_us: 0,
             host_partition_until_us: 0,
             table_lag_until_us: 0,
-            clock_percent: 100,
             ledger_delay_us: 0,
             link_partition_until_us: 0,
             link_delay_us: 0,
@@ -122,94 +118,23 @@ impl Machine {
 }
 
 /// A campaign for a group's lease, and the resulting grant.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct GroupLease {
     ttl_us: u64,
     /// ID of the acquire request.
     req: u64,
     pub token: Option<Token>,
-    /// The holder's local lease deadline.
+    /// When the session gives the grant up. This has no margin, so only the gate keeps writes safe.
     deadline_us: u64,
-}
-
-/// The gate of a group.
-#[derive(Debug, Default)]
-pub struct GateState {
-    /// The epoch under which the gate is open.
+    /// The epoch under which the grant has opened the gate.
     epoch: Option<Token>,
-    /// The grant under which it has opened.
-    token: Option<Token>,
-    /// The epoch of the last promises, and the time until which they keep the gate open.
-    pub promised: Option<(Token, u64)>,
-    pub is_drained: bool,
-    /// The epoch and admission time of each write that is still in flight.
-    pub in_flight: BTreeMap<u64, (Token, u64)>,
-    pub storage_failures: u64,
-    pub acks: AckTracker<PendingWrite>,
+    /// The last promises. They outlast the grant, but not the campaign.
+    pub promised: Option<LeaseTerms>,
 }
 
-/// A process's gates at one time.
-struct GateView<'a> {
-    gates: &'a BTreeMap<String, GateState>,
-    leases: &'a BTreeMap<String, GroupLease>,
-    now_us: u64,
-}
-
-impl GateView<'_> {
-    fn open_epoch(&self, group: &str) -> Option<Token> {
-        let lease = self.leases.get(group)?;
-        let gate = self.gates.get(group)?;
-        let epoch = gate.epoch?;
-        let is_leased = self.now_us < lease.deadline_us && lease.token == gate.token;
-        let is_promised = gate
-            .promised
-            .is_some_and(|(promised, until_us)| promised == epoch && self.now_us < until_us);
-        (is_leased || is_promised).then_some(epoch)
-    }
-}
-
-impl WritePaths for GateView<'_> {
-    fn of(&self, group: &str) -> Box<dyn WritePath + '_> {
-        let Some(gate) = self.gates.get(group) else { return Box::new(NoWrites) };
-        let is_open = !gate.is_drained && self.open_epoch(group).is_some();
-        Box::new(GateWriters { gate, is_open, now_us: self.now_us })
-    }
-}
-
-struct GateWriters<'a> {
-    gate: &'a GateState,
-    is_open: bool,
-    now_us: u64,
-}
-
-impl GateWriters<'_> {
-    fn permit_age(&self, index: usize) -> Duration {
-        let permit = self.gate.in_flight.values().nth(index);
-        Duration::from_micros(permit.map_or(0, |(_, at_us)| self.now_us - at_us))
-    }
-}
-
-impl WritePath for GateWriters<'_> {
-    fn confirmed(&self, replica: ReplicaId) -> Option<LogPosition> {
-        self.gate.acks.confirmed(replica)
-    }
-
-    fn confirmation_times(&self) -> BTreeMap<ReplicaId, Duration> {
-        self.gate.acks.confirmation_times()
-    }
-
-    fn activity(&self) -> WriteActivity {
-        WriteActivity {
-            has_permits: !self.gate.in_flight.is_empty(),
-            storage_failures: self.gate.storage_failures,
-            oldest_permit: self.permit_age(0),
-            is_open: self.is_open,
-            ..self.gate.acks.activity()
-        }
-    }
-
-    fn second_oldest_permit(&self, _: Duration) -> Duration {
-        self.permit_age(1)
+impl GroupLease {
+    fn terms(&self, epoch: Token) -> LeaseTerms {
+        LeaseTerms { epoch, ttl_us: self.ttl_us, sent_us: self.deadline_us - self.ttl_us }
     }
 }
 
@@ -258,15 +183,13 @@ pub struct Process {
 }
 
 impl Process {
-    /// Returns whether a group's gate admits writes.
-    pub fn is_open(&self, group: &str, now_us: u64) -> bool {
-        self.gates.get(group).is_some_and(|gate| !gate.is_drained)
-            && self.open_epoch(group, now_us).is_some()
+    /// Returns the epoch under which a group's gate admits writes.
+    pub fn open_epoch(&self, group: &str, now_us: u64) -> Option<Token> {
+        self.gates.get(group)?.open_epoch(now_us)
     }
 
-    /// Returns the epoch under which a group's writes can be acknowledged, if the lease is valid.
-    pub fn open_epoch(&self, group: &str, now_us: u64) -> Option<Token> {
-        GateView { gates: &self.gates, leases: &self.leases, now_us }.open_epoch(group)
+    pub fn is_open(&self, group: &str, now_us: u64) -> bool {
+        self.open_epoch(group, now_us).is_some()
     }
 
     pub fn shard_access(&self, shard: u32) -> ShardAccess<'_> {
@@ -316,14 +239,9 @@ impl Cluster {
         self.machines[machine].process.as_ref().map(|process| process.pid)
     }
 
-    pub fn gate(&mut self, pid: Pid, group: &str) -> &mut GateState {
-        self.process_mut(pid).unwrap().gates.entry(group.to_owned()).or_default()
-    }
-
     /// Returns the time on a machine's own clock, in microseconds.
     pub fn local_us(&self, pid: Pid) -> u64 {
-        let machine = &self.machines[pid.machine];
-        self.now_us * machine.clock_percent / 100 + machine.clock_offset_us
+        self.machines[pid.machine].clock.local_us(self.now_us)
     }
 
     /// Starts a process on a machine, unless one is running.
@@ -423,8 +341,7 @@ impl Cluster {
     fn exit_after(&mut self, pid: Pid, delay_us: u64) {
         self.schedule_on(pid, delay_us, move |c| {
             let process = c.machines[pid.machine].process.take().unwrap();
-            let gates =
-                GateView { gates: &process.gates, leases: &process.leases, now_us: c.now_us };
+            let gates = GateView { gates: &process.gates, now_us: c.now_us };
             c.machines[pid.machine].has_close_failed =
                 !process.driver.unsecured_groups(&gates).is_empty();
             c.on_exit(pid);
@@ -512,14 +429,19 @@ impl Cluster {
                 process.session = SessionId(0);
                 process.driver.set_session(None);
             }
-            let mut lost = Vec::new();
-            for lease in process.leases.values_mut() {
+            let (mut renewed, mut lost) = (Vec::new(), Vec::new());
+            for (group, lease) in &mut process.leases {
                 // A renewal cannot revive a lease that has already expired locally.
                 if is_renewed && now_us < lease.deadline_us {
                     lease.deadline_us = sent_us + lease.ttl_us;
+                    renewed.extend(lease.epoch.map(|epoch| (group.clone(), lease.terms(epoch))));
                 } else {
                     lost.extend(lease.token);
                 }
+            }
+            for (group, terms) in renewed {
+                // The gate rejects an epoch that it has seen superseded.
+                _ = c.grant(pid, &group, terms);
             }
             for token in lost {
                 c.release_lease(pid, token);
@@ -546,7 +468,7 @@ impl Cluster {
         let req = process.next_id();
         let Some(lease) = process.leases.get_mut(group) else { return };
         let ttl_us = lease.ttl_us;
-        *lease = GroupLease { req, ttl_us, token: None, deadline_us: 0 };
+        *lease = GroupLease { req, ttl_us, promised: lease.promised, ..GroupLease::default() };
         if process.session.0 == 0 {
             return;
         }
@@ -565,7 +487,7 @@ impl Cluster {
         let Some(lease) = self.process_mut(pid).and_then(|p| p.leases.get_mut(group)) else {
             return;
         };
-        (lease.token, lease.deadline_us) = (None, 0);
+        (lease.token, lease.epoch, lease.deadline_us) = (None, None, 0);
         let (group, req) = (group.to_owned(), lease.req);
         self.schedule_on(pid, backoff_us, move |c| {
             let lease = c.process(pid).and_then(|process| process.leases.get(&group));
@@ -592,6 +514,16 @@ impl Cluster {
         self.poll(pid);
     }
 
+    /// Opens a group's gate in `epoch`, if the process still holds the grant `token`.
+    fn open_gate(&mut self, pid: Pid, group: &str, token: Token, epoch: Token) -> Result<()> {
+        let lease = self.process(pid).unwrap().leases.get(group);
+        let held = lease.filter(|l| l.token == Some(token) && self.now_us < l.deadline_us);
+        let terms = held.ok_or(Status::NotHolder)?.terms(epoch);
+        self.grant(pid, group, terms)?;
+        self.process_mut(pid).unwrap().leases.get_mut(group).unwrap().epoch = Some(epoch);
+        Ok(())
+    }
+
     fn retry_campaign(&mut self, pid: Pid, req: u64) {
         let Some(process) = self.process(pid) else { return };
         let group = process.leases.iter().find(|(_, lease)| lease.req == req);
@@ -615,10 +547,12 @@ impl Cluster {
     pub fn on_lease_lost(&mut self, pid: Pid, token: Token) {
         let Some(process) = self.process_mut(pid) else { return };
         let held = process.leases.iter().find(|(_, lease)| lease.token == Some(token));
-        let Some(group) = held.map(|(group, _)| group.clone()) else {
+        let Some((group, promised)) = held.map(|(group, lease)| (group.clone(), lease.promised))
+        else {
             return process.early_losses.push(token);
         };
         process.driver.on_lease_lost(&group, token);
+        self.end_lock_lease(pid, &group, promised);
         self.campaign_later(pid, &group, 5_000);
         self.poll(pid);
     }
@@ -662,7 +596,7 @@ impl Cluster {
             return self.on_lease_lost(pid, token);
         }
         process.driver.set_unhealthy(None, unhealthy);
-        let gates = GateView { gates: &process.gates, leases: &process.leases, now_us };
+        let gates = GateView { gates: &process.gates, now_us };
         let now = LocalTime::from_micros(local_us);
         let (commands, wake) = process.driver.poll(now, &gates);
         if let Some(audit) = &mut process.audit {
@@ -748,7 +682,7 @@ impl Cluster {
                 let Some(process) = self.process_mut(pid) else { return };
                 process.leases.insert(
                     group.clone(),
-                    GroupLease { req: 0, ttl_us: micros(ttl), token: None, deadline_us: 0 },
+                    GroupLease { ttl_us: micros(ttl), ..GroupLease::default() },
                 );
                 self.campaign(pid, &group);
             }
@@ -763,46 +697,37 @@ impl Cluster {
             DriverCommand::Extend { group, epoch, ttl, sent } => {
                 self.extend(pid, &group, epoch, ttl, sent)
             }
-            DriverCommand::Observe { group, epoch, .. } => {
-                let gate = self.process_mut(pid).and_then(|process| process.gates.get_mut(&group));
-                if let Some(gate) = gate
-                    && gate.epoch.is_some_and(|current| current < epoch)
-                {
-                    gate.epoch = None;
+            DriverCommand::Observe { group, epoch, node } => {
+                if self.process(pid).is_some_and(|process| process.gates.contains_key(&group)) {
+                    self.step_gate(pid, &group, |gate, _, events| {
+                        gate.observe(epoch.0, &node, events).unwrap()
+                    });
                 }
             }
             DriverCommand::Open { call, group, epoch, token } => {
                 // Model the time that it takes to persist the epoch.
                 let store_us = self.random_between(500, 3_000);
                 self.schedule_on(pid, store_us, move |c| {
-                    let now_us = c.now_us;
-                    let Some(process) = c.process_mut(pid) else { return };
-                    let lease = process.leases.get(&group);
-                    let held =
-                        lease.is_some_and(|l| l.token == Some(token) && now_us < l.deadline_us);
-                    let result = if held {
-                        let gate = process.gates.entry(group).or_default();
-                        gate.is_drained &= gate.epoch == Some(epoch);
-                        gate.epoch = Some(epoch);
-                        gate.token = Some(token);
-                        c.needs_check = true;
-                        CallResult::Done
-                    } else {
-                        CallResult::Failed(Status::NotHolder.into())
-                    };
+                    let result = c.open_gate(pid, &group, token, epoch);
+                    let result = result.map_or_else(CallResult::Failed, |()| CallResult::Done);
                     c.complete_call(pid, call, result);
                 });
             }
             DriverCommand::Drain { call, group, timeout } => {
-                self.gate(pid, &group).is_drained = true;
+                self.step_gate(pid, &group, Publisher::begin_drain).unwrap();
                 self.wait_for_writes(pid, call, group, micros(timeout).div_ceil(1_000));
             }
+            // The drain may have ended with the campaign.
             DriverCommand::Resume { group } => {
-                (self.gate(pid, &group).is_drained, self.needs_check) = (false, true);
+                _ = self.step_gate(pid, &group, Publisher::cancel_drain)
             }
             DriverCommand::Release { group } => {
+                let drained = self.step_gate(pid, &group, |gate, now, events| {
+                    gate.begin_drain(now, events).and_then(|()| gate.end_drain(now, events))
+                });
                 let lease = self.process(pid).and_then(|process| process.leases.get(&group));
-                if let Some(token) = lease.and_then(|lease| lease.token) {
+                if let Some(token) = lease.and_then(|lease| lease.token).filter(|_| drained.is_ok())
+                {
                     self.release_lease(pid, token);
                     self.campaign_later(pid, &group, 0);
                 }
@@ -891,8 +816,8 @@ impl Cluster {
     fn withdraw(&mut self, pid: Pid, group: &str, is_deposed: bool) {
         let Some(process) = self.process_mut(pid) else { return };
         let Some(lease) = process.leases.remove(group) else { return };
-        if let Some(gate) = process.gates.get_mut(group) {
-            gate.epoch = None;
+        if process.gates.contains_key(group) {
+            self.step_gate(pid, group, |gate, _, events| gate.reset(events)).unwrap();
         }
         let (group, req) = (group.to_owned(), lease.req);
         match lease.token {

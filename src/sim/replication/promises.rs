@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::cluster::Cluster;
+use super::gates::LeaseTerms;
 use super::host::failure;
 use super::process::Pid;
-use crate::base::clock::holder_ttl;
 use crate::base::time::micros;
-use crate::base::{LocalTime, Moment, Status, Token};
+use crate::base::{LocalTime, Moment, Rng, Status, Token};
 use crate::ledger::replication::{FailsafeEndpoint, ReplicaId};
 use crate::replication::exchange::PromiseResponse;
 use crate::replication::{CallId, CallResult};
@@ -47,9 +47,17 @@ impl Cluster {
     /// Restarts all machines with a failsafe address, and with clocks that drift as far as allowed.
     pub fn enable_failsafe(&mut self) {
         self.has_failsafe = true;
+        self.skew_clocks();
+    }
+
+    /// Restarts all machines with clocks that drift and slew as far as allowed.
+    pub fn skew_clocks(&mut self) {
         for machine in 0..self.machines.len() {
             self.kill(machine);
-            self.machines[machine].clock_percent = self.random_between(99, 102);
+            let clock = &mut self.machines[machine].clock;
+            clock.percent = 99 + self.rng.below(3);
+            // The offset is random. The kernel slews by up to 10%.
+            clock.slew_percent = clock.offset_us % 2 * 10;
             self.start(machine);
         }
         self.run_for(50_000);
@@ -63,8 +71,7 @@ impl Cluster {
         request: Vec<u8>,
         timeout: Duration,
     ) {
-        let now_ns = self.local_us(pid) * 1_000;
-        let sent = Moment { boottime_ns: now_ns, raw_ns: now_ns };
+        let sent = self.machines[pid.machine].clock.moment(self.now_us);
         // The driver ignores whichever result comes second.
         self.schedule_on(pid, micros(timeout), move |c| {
             let now = LocalTime::from_micros(c.local_us(pid));
@@ -100,10 +107,13 @@ impl Cluster {
     }
 
     pub fn extend(&mut self, pid: Pid, group: &str, epoch: Token, ttl: Duration, sent: Moment) {
-        let remaining_us =
-            (sent.raw_ns / 1_000 + holder_ttl(micros(ttl))).saturating_sub(self.local_us(pid));
-        let until_us = self.now_us + remaining_us * 100 / self.machines[pid.machine].clock_percent;
-        self.gate(pid, group).promised = Some((epoch, until_us));
-        self.needs_check = true;
+        let sent_us = self.machines[pid.machine].clock.virtual_us(sent);
+        let terms = LeaseTerms { epoch, ttl_us: micros(ttl), sent_us };
+        let Some(lease) = self.process_mut(pid).and_then(|p| p.leases.get_mut(group)) else {
+            return;
+        };
+        lease.promised = Some(terms);
+        // Promises can arrive too late to open the gate.
+        _ = self.grant(pid, group, terms);
     }
 }

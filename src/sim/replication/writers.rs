@@ -129,7 +129,7 @@ impl Cluster {
         let is_written = |s: &u32| shard.map_or(table.owner(*s) == Some(row.id), |only| only == *s);
         let (shards, mode): (Vec<u32>, _) =
             ((0..SHARDS).filter(is_written).collect(), row.settings.mode);
-        let id = self.add_in_flight(pid, &group, epoch);
+        let id = self.add_in_flight(pid, &group);
         self.schedule_on_storage(pid, work_us, move |c| {
             let has_failed = c.machines[pid.machine].storage_fault == Some(StorageFault::Full);
             c.gate(pid, &group).storage_failures += u64::from(has_failed);
@@ -167,11 +167,11 @@ impl Cluster {
         }
     }
 
-    /// Registers a write that a gate has admitted, and returns its ID.
-    pub fn add_in_flight(&mut self, pid: Pid, group: &str, epoch: Token) -> u64 {
+    /// Takes a permit for a write from an open gate, and returns the write's ID.
+    pub fn add_in_flight(&mut self, pid: Pid, group: &str) -> u64 {
         let id = self.process_mut(pid).unwrap().next_id();
         let now_us = self.now_us;
-        self.gate(pid, group).in_flight.insert(id, (epoch, now_us));
+        self.gate(pid, group).enter(id, now_us);
         id
     }
 
@@ -189,7 +189,8 @@ impl Cluster {
         let gate = self.gate(pid, group);
         let completed = match end {
             Some(end) => {
-                gate.acks.wait((gate.in_flight[&write.0].0, Written(end)), kind, deadline, write)
+                let epoch = Token(gate.in_flight[&write.0].0.epoch());
+                gate.acks.wait((epoch, Written(end)), kind, deadline, write)
             }
             None => Some((write, false)),
         };
@@ -203,13 +204,13 @@ impl Cluster {
     /// Finishes writes. A replicated write is acknowledged if the lease of its epoch is still
     /// valid.
     pub fn complete_writes(&mut self, pid: Pid, group: &str, writes: Vec<(PendingWrite, bool)>) {
+        let now_us = self.now_us;
         for ((id, effect), is_replicated) in writes {
-            let epoch = self.gate(pid, group).in_flight.remove(&id).map(|(epoch, _)| epoch);
+            let is_held = self.gate(pid, group).finish(id, now_us);
             if !is_replicated {
                 self.gate(pid, group).acks.record_drops();
             }
-            if !is_replicated || self.process(pid).unwrap().open_epoch(group, self.now_us) != epoch
-            {
+            if !is_replicated || !is_held {
                 continue;
             }
             self.needs_check = true;
