@@ -46,6 +46,11 @@ pub trait ConsensusObserver: Send + Sync {
         let _ = incarnation;
     }
 
+    /// Returns why this node must not be an initial member of a new cluster. It may still join one.
+    fn bootstrap_blocker(&self) -> Option<Error> {
+        None
+    }
+
     /// Called when a peer reports that this member was removed from the cluster, just before the
     /// member stops.
     fn removed(&self, reason: &Error) {

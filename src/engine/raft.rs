@@ -32,7 +32,7 @@ use crate::ledger::{
 };
 use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
-use crate::store::{ClockMarkFile, DataDir, RedbState, StateStore, SyncTimes, Wal};
+use crate::store::{ClockMarkFile, DataDir, RedbState, StaleMarker, StateStore, SyncTimes, Wal};
 
 use super::delivery::OutcomeDelivery;
 use super::{
@@ -120,6 +120,8 @@ struct RaftEngineCore {
     writer: Option<Arc<WorkerPool>>,
     clients: Arc<ClientService>,
     stop_error: Mutex<Option<Error>>,
+    /// The marker of a lost data directory, until this member belongs to a cluster again.
+    stale_marker: Mutex<Option<StaleMarker>>,
 }
 
 impl RaftEngineCore {
@@ -135,6 +137,7 @@ impl RaftEngineCore {
             state: state.clone(),
             writer,
             stop_error: Mutex::default(),
+            stale_marker: Mutex::default(),
         })
     }
 
@@ -147,17 +150,20 @@ impl RaftEngineCore {
     /// Writes a metadata value in the background. Failures are only logged.
     fn store(&self, key: &'static str, value: Vec<u8>) {
         let state = self.state.clone();
-        let write = move || {
+        self.write_later(move || {
             let is_stored = state.get_meta(key).is_ok_and(|stored| stored.as_ref() == Some(&value));
             if !is_stored && let Err(error) = state.put_meta(&[(key, &value)]) {
                 tracing::error!(key, %error, "cannot store a value in the data directory");
             }
-        };
+        });
+    }
+
+    fn write_later(&self, write: impl FnOnce() + Send + 'static) {
         match &self.writer {
             None => write(),
             Some(writer) => {
                 if let Err(error) = writer.submit(Box::new(write)) {
-                    tracing::error!(key, %error, "cannot store a value in the data directory");
+                    tracing::error!(%error, "cannot write to the data directory");
                 }
             }
         }
@@ -185,6 +191,13 @@ impl ConsensusObserver for RaftEngineCore {
         // to recover the incarnation from the log. But it must reject nodes of another cluster with
         // the same name even before it reaches a quorum.
         self.store(INCARNATION, incarnation.to_le_bytes().to_vec());
+        if let Some(marker) = lock(&self.stale_marker).take() {
+            self.write_later(move || marker.replace());
+        }
+    }
+
+    fn bootstrap_blocker(&self) -> Option<Error> {
+        lock(&self.stale_marker).as_ref()?.bootstrap_blocker()
     }
 
     fn removed(&self, reason: &Error) {
@@ -319,7 +332,7 @@ impl RaftEngine {
 
     fn open_on(
         files: MemberDisk,
-        dir: Option<DataDir>,
+        mut dir: Option<DataDir>,
         options: RaftOptions,
         clock: Arc<dyn Clock>,
         sink: Arc<dyn EventSink>,
@@ -360,6 +373,7 @@ impl RaftEngine {
         }
         let writer = Some(WorkerPool::new("tenure-persist", 1));
         let core = RaftEngineCore::new(sink, &state, access, writer);
+        *lock(&core.stale_marker) = dir.as_mut().and_then(DataDir::take_stale_marker);
         let handler: Arc<dyn net::ConnectionHandler> = Arc::new(core.clients.clone());
         let incarnation = stored_incarnation(&state)?;
         let (cluster, network_cell) =

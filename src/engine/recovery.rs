@@ -16,7 +16,7 @@ use super::raft::{INCARNATION, REMOVED};
 use crate::base::{Clock, Config, Error, Result, Rng, Status, SystemClock, SystemRng};
 use crate::consensus::{Survivor, SurvivorStatus};
 use crate::store::disk::Disk;
-use crate::store::{DataDir, DirectoryOwner, RedbState, StateStore, Wal};
+use crate::store::{DataDir, DirectoryOwner, MarkerUse, RedbState, StateStore, Wal};
 
 /// Size in bytes of any log segment that is created during recovery.
 const SEGMENT_BYTES: u64 = 2 << 20;
@@ -107,11 +107,11 @@ pub fn recover_survivor(
     pause: &mut dyn FnMut(Duration) -> Result<()>,
 ) -> Result<SurvivorReport> {
     let cluster = DataDir::inspect(path)?.identity().cluster_id.clone();
-    let owner =
-        DirectoryOwner { cluster_id: &cluster, node_id: None, create: false, use_marker: false };
+    let marker = MarkerUse::Member { first_token: 0, can_join: true };
+    let owner = DirectoryOwner { cluster_id: &cluster, node_id: None, create: false, marker };
     let default_ttl_ms = Config::new().number("session_ttl_ms")?;
     let mut rng = SystemRng::new()?;
-    let dir = open_data_dir(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
+    let mut dir = open_data_dir(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
     // The survivor may know no session at all, although the lost members opened some.
     let longest_lease = with_drift_margin(survivor.status().longest_lease_ms.max(default_ttl_ms));
@@ -125,6 +125,9 @@ pub fn recover_survivor(
     }
     commit(&mut survivor, &state, known_token, &mut rng)?;
     state.close();
+    if let Some(marker) = dir.take_stale_marker() {
+        marker.replace();
+    }
     Ok(SurvivorReport::new(&dir, &survivor))
 }
 
@@ -228,8 +231,12 @@ mod tests {
         let temp_dir = tempfile::tempdir().unwrap();
         let path = temp_dir.path().join("data");
         assert_eq!(inspect_survivor(&path).unwrap_err().status(), Status::DataLost);
-        let owner =
-            DirectoryOwner { cluster_id: "c", node_id: None, create: true, use_marker: false };
+        let owner = DirectoryOwner {
+            cluster_id: "c",
+            node_id: None,
+            create: true,
+            marker: MarkerUse::Ignore,
+        };
         let mut rng = SeededRng::new(1);
         let mut fill = |disk: &Arc<dyn Disk>, id: u128| {
             let member = survivor_of_three(id);

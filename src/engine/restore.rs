@@ -14,7 +14,9 @@ use super::recovery::{find_reachable, with_drift_margin};
 use crate::base::{Clock, Config, Error, NodeId, Result, Rng, Status, SystemRng};
 use crate::consensus::{MemberIdentity, SnapshotFile, SnapshotStatus};
 use crate::store::disk::{Disk, OsDisk};
-use crate::store::{DataDir, DirectoryOwner, RedbState, StateStore, create_files};
+use crate::store::{
+    DataDir, DirectoryOwner, LOCK_FILE, MarkerUse, RedbState, StateStore, create_files,
+};
 
 /// Overrides for [`restore_snapshot`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,8 +80,7 @@ pub fn restore_snapshot(
     check(now_us())?;
 
     let mut rng = SystemRng::new()?;
-    let (incarnation, segment_bytes) =
-        (rng.secret()?.max(1), config.number("wal_segment_bytes")?);
+    let (incarnation, segment_bytes) = (rng.secret()?.max(1), config.number("wal_segment_bytes")?);
     let mut last_token = None;
     // The directory becomes valid only after `populate` has succeeded, so a crash cannot leave a
     // member with part of the state.
@@ -99,7 +100,7 @@ pub fn restore_snapshot(
         cluster_id: &status.cluster,
         node_id: Some(&node),
         create: true,
-        use_marker: false,
+        marker: MarkerUse::Replace,
     };
     drop(DataDir::open(path, &owner, &mut rng, &mut populate)?);
     let last_token = last_token.ok_or_else(|| {
@@ -117,15 +118,16 @@ fn required<'a>(config: &'a Config, setting: &str) -> Result<&'a str> {
     }
 }
 
-/// Checks that `path` is missing or empty. Ignores `lost+found`, which a mount point contains even
-/// when it is unused.
+/// Checks that `path` is missing or empty. Ignores the lock file, and `lost+found`, which a mount
+/// point contains even when it is unused.
 fn check_empty(path: &Path) -> Result<()> {
     let action = format!("cannot restore into {}", path.display());
     let files = match OsDisk::open(path).and_then(|disk| disk.list()) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         files => files.map_err(|error| Error::io(&action, &error))?,
     };
-    let Some(file) = files.iter().find(|file| *file != "lost+found") else { return Ok(()) };
+    let is_content = |file: &&String| !["lost+found", LOCK_FILE].contains(&file.as_str());
+    let Some(file) = files.iter().find(is_content) else { return Ok(()) };
     Err(Error::new(Status::Exists, format!("{action}: it contains {file}; use an empty directory")))
 }
 

@@ -9,7 +9,7 @@ use crate::base::{Config, Error, NodeId, Result, SystemRng, process};
 use crate::engine::lock_service::plug::LockService;
 use crate::engine::{Engine, EventSink, LockServiceEngine, LockServiceEngineOptions, MemoryEngine};
 use crate::ledger::Params;
-use crate::store::{DataDir, DirectoryOwner, create_files};
+use crate::store::{DataDir, DirectoryOwner, MarkerUse, create_files};
 
 fn ledger_params(config: &Config) -> Result<Params> {
     let number_u32 = |name: &str| config.number(name).map(|n| u32::try_from(n).unwrap_or(u32::MAX));
@@ -88,12 +88,17 @@ fn open_durable_or_cluster(
             Some((member, timing)) => (Some(member), timing),
             None => (None, ElectionTiming::default()),
         };
-        let (dir, id) = data_dir(config, configured_id, env)?;
+        let first_token = config.number("first_token")?;
+        let marker = member.as_ref().map_or(MarkerUse::Standalone, |member| MarkerUse::Member {
+            first_token,
+            can_join: member.initial_members.len() > 1 || !member.seeds.is_empty(),
+        });
+        let (dir, id) = data_dir(config, configured_id, marker, env)?;
         let options = RaftOptions {
             cluster: config.get("cluster_id")?.to_owned(),
             node: id.clone(),
             member,
-            previous_last_token: config.number("first_token")?,
+            previous_last_token: first_token,
             params: ledger_params(config)?,
             timing,
             timeout: Duration::from_millis(config.number("request_timeout_ms")?),
@@ -123,7 +128,7 @@ fn open_durable_or_cluster(
     if config.get("data_dir")?.is_empty() {
         return Ok(None);
     }
-    let (dir, id) = data_dir(config, configured_id, env)?;
+    let (dir, id) = data_dir(config, configured_id, MarkerUse::Standalone, env)?;
     let engine = crate::engine::EpochsOnlyEngine::open(dir, open_memory(config, env, sink)?)?;
     Ok(Some((Engine::boxed(engine), id)))
 }
@@ -132,13 +137,14 @@ fn open_durable_or_cluster(
 fn data_dir(
     config: &Config,
     configured_id: Option<&NodeId>,
+    marker: MarkerUse,
     env: &mut Env,
 ) -> Result<(DataDir, NodeId)> {
     let owner = DirectoryOwner {
         cluster_id: config.get("cluster_id")?,
         node_id: configured_id,
         create: config.flag("data_dir_create")?,
-        use_marker: config.get("listen")?.is_empty(),
+        marker,
     };
     let (path, segment_bytes) = (config.get("data_dir")?, config.number("wal_segment_bytes")?);
     // The minimal build keeps only epochs in the directory, and never reads its ledger.

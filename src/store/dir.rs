@@ -7,26 +7,26 @@
 //! can safely restart. If data files exist but the identity file does not, data has been lost.
 //!
 //! The log and the state store also record the disk ID, so files from another directory are
-//! detected. An exclusive file lock on the directory prevents concurrent use.
+//! detected. A lock prevents concurrent use; see [`super::dir_lock`].
 //!
 //! A node that restarts with a wiped, rolled-back or replaced directory has lost state that it
-//! already acknowledged. Nothing inside the directory can reveal that loss. For a cluster member,
-//! the other members detect the loss by the disk ID and the open count. A standalone node relies on
-//! a *marker file*, a copy of the identity file in the parent directory; see [`super::marker`].
+//! already acknowledged. Nothing inside the directory can reveal that loss. The other members of a
+//! cluster detect it by the disk ID and the open count. Without them, a node relies on a *marker
+//! file*, a copy of the identity file in the parent directory; see [`super::marker`].
 
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::dir_lock::{DirectoryLock, LOCK_FILE, in_use};
 use super::disk::{Disk, OsDisk, read_all, replace};
 use super::in_file;
-use super::marker::{Marker, is_denied};
+use super::marker::{Marker, MarkerState, MarkerUse, StaleMarker, is_denied};
 use super::overlay::DiskOverlay;
 use super::reserve::{BALLAST, is_out_of_space};
-use crate::base::close_on_fork::CloseOnFork;
 use crate::base::codec::{self, Decode, Encode};
-use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, permissions, process};
+use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, permissions};
 
 const IDENTITY: &str = "identity";
 /// Maximum size of the identity file, in bytes, including the envelope header.
@@ -44,8 +44,8 @@ pub struct DirectoryIdentity {
     /// Random ID generated when the directory was created. Also stored in the log and the state
     /// store.
     pub disk_id: u128,
-    /// Unused, and always 0. The ledger, not this field, counts the recoveries from quorum loss.
-    pub generation: u64,
+    /// The highest setting `first_token` with which a member has opened the directory.
+    pub first_token: u64,
     /// Number of times that the directory has been opened.
     pub open_count: u64,
     /// Whether all of the directory's initial files have been created.
@@ -59,58 +59,7 @@ pub struct DataDir {
     /// `None` on a simulated disk.
     _lock: Option<DirectoryLock>,
     identity: DirectoryIdentity,
-    is_marked: bool,
-}
-
-/// An exclusive lock on the directory, released on drop.
-#[derive(Debug)]
-struct DirectoryLock {
-    /// Closes the descriptor in forked children, which would otherwise keep the directory
-    /// locked after this process is killed. Must be the first field, so that it is dropped
-    /// before the descriptor is closed.
-    _close_on_fork: CloseOnFork,
-    disk: OsDisk,
-    generation: u64,
-}
-
-impl DirectoryLock {
-    fn new(path: &Path) -> Result<DirectoryLock> {
-        // Use a dedicated descriptor, so that dropping the `DataDir` releases the lock even if
-        // files in the directory are still open.
-        let disk = OsDisk::open(path)
-            .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
-        let lock_error =
-            |e: &std::io::Error| Error::io(format_args!("cannot lock {}", path.display()), e);
-        let close_on_fork = CloseOnFork::new(disk.dir().map_err(|e| lock_error(&e))?);
-        match disk.dir().map_err(std::fs::TryLockError::Error).and_then(std::fs::File::try_lock) {
-            Ok(()) => {}
-            Err(std::fs::TryLockError::WouldBlock) => {
-                return Err(Error::new(
-                    Status::DataLocked,
-                    format!(
-                        "cannot lock data directory {}: it is in use by another process or \
-                         node; give each node its own directory",
-                        path.display()
-                    ),
-                ));
-            }
-            Err(std::fs::TryLockError::Error(e)) => return Err(lock_error(&e)),
-        }
-        Ok(DirectoryLock { _close_on_fork: close_on_fork, disk, generation: process::generation() })
-    }
-}
-
-impl Drop for DirectoryLock {
-    fn drop(&mut self) {
-        // Unlock explicitly. Closing is not enough, because a concurrently forked child may hold a
-        // copy of the descriptor. `generation` identifies the process that took the lock, so that a
-        // forked child does not release its parent's lock.
-        if process::check_generation(self.generation).is_ok()
-            && let Err(error) = self.disk.dir().and_then(std::fs::File::unlock)
-        {
-            tracing::warn!(%error, "cannot unlock the data directory");
-        }
-    }
+    marker: MarkerState,
 }
 
 /// The cluster and node that are opening a data directory.
@@ -122,9 +71,9 @@ pub struct DirectoryOwner<'a> {
     pub node_id: Option<&'a NodeId>,
     /// Whether to initialize the directory if it is missing or empty.
     pub create: bool,
-    /// Whether to keep a marker file in the parent directory, to detect a wiped data directory. The
-    /// marker is skipped if the parent is not writable. Only a standalone node needs a marker.
-    pub use_marker: bool,
+    /// How to use the marker file, which detects a wiped data directory. The marker is skipped if
+    /// the parent directory is not writable.
+    pub marker: MarkerUse,
 }
 
 /// Creates the initial files of a new data directory, given its disk and its disk ID.
@@ -164,34 +113,38 @@ impl DataDir {
     ) -> Result<DataDir> {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);
-        let parent_dir = match owner.use_marker.then(|| open_disk(&parent)) {
-            Some(Err(error)) if is_denied(error.os_errno()) => None,
-            opened => opened.transpose()?,
-        };
-        let read_marker = || parent_dir.as_ref().map(|dir| Marker::read(dir, &name)).transpose();
+        let parent_dir: Option<Arc<dyn Disk>> =
+            match (owner.marker != MarkerUse::Ignore).then(|| open_disk(&parent)) {
+                Some(Err(error)) if is_denied(error.os_errno()) => None,
+                opened => opened.transpose()?.map(|dir| Arc::new(dir) as _),
+            };
+        let read_marker = || parent_dir.clone().map(|dir| Marker::read(dir, &name, owner.marker));
         if !path.exists() {
-            check_may_create(read_marker()?.as_ref(), &path, owner, "does not exist")?;
+            check_may_create(read_marker().as_ref(), &path, owner, "does not exist")?;
             std::fs::DirBuilder::new()
                 .mode(0o700)
                 .create(&path)
                 .and_then(|()| OsDisk::open(&parent)?.sync_dir())
                 .map_err(|e| Error::io(format_args!("cannot create {}", path.display()), &e))?;
         }
-        let disk = open_disk(&path)?;
-        let lock = DirectoryLock::new(&path)?;
+        let disk = Arc::new(open_disk(&path)?);
+        let mut lock = DirectoryLock::new(&path)?;
         check_permissions(&disk)?;
         // Read the marker under the lock, so that no other process is updating it.
-        let marker = read_marker()?;
-        let disk: Arc<dyn Disk> = Arc::new(disk);
-        // `open_on` reports what is wrong with an identity.
-        if let Ok(stored) = read_identity(disk.as_ref(), IDENTITY)
-            && stored.complete
-            && check_owner(&stored, owner).is_ok()
-            && marker.as_ref().is_none_or(|marker| marker.check(&stored).is_ok())
-        {
+        let marker = read_marker();
+        let stored = examine(disk.as_ref(), marker.as_ref(), owner)?;
+        if let Some(stored) = stored.as_ref().filter(|stored| stored.complete) {
             check(&view_of(disk.clone())?, stored.disk_id)?;
         }
-        let opened = DataDir::open_on(disk, marker.as_ref(), owner, rng, populate)?;
+        // A directory that is rejected must not gain a file, so the lock file comes last.
+        if !lock.has_file() {
+            with_space(disk.as_ref(), || lock.add_file(&disk, &path))?;
+            // Another machine may have used the directory since the checks.
+            if examine(disk.as_ref(), marker.as_ref(), owner)? != stored {
+                return Err(in_use(&path));
+            }
+        }
+        let opened = DataDir::open_on(disk, marker, owner, rng, populate)?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
@@ -216,7 +169,7 @@ impl DataDir {
             cluster_id: &stored.cluster_id,
             node_id: None,
             create: false,
-            use_marker: false,
+            marker: MarkerUse::Ignore,
         };
         let mut never_populate = |_: &Arc<dyn Disk>, _: u128| Err(Error::from(Status::Internal));
         let mut rng = SystemRng::new()?;
@@ -227,36 +180,16 @@ impl DataDir {
     /// Implements [`DataDir::open`] for a directory that already exists and is locked.
     fn open_on(
         disk: Arc<dyn Disk>,
-        marker: Option<&Marker<'_>>,
+        marker: Option<Marker>,
         owner: &DirectoryOwner<'_>,
         rng: &mut dyn Rng,
         populate: DirectoryCreationHook<'_>,
     ) -> Result<DataDir> {
-        if owner.cluster_id.is_empty() || owner.cluster_id.len() > CLUSTER_ID_MAX {
-            return Err(Error::invalid(
-                "cluster_id",
-                format_args!("must be 1 to {CLUSTER_ID_MAX} bytes long"),
-            ));
-        }
-        let in_identity = |e: Error| in_file(disk.path().join(IDENTITY).display(), &e);
-        let names = list(disk.as_ref())?;
-        let stored = if names.iter().any(|name| name == IDENTITY) {
-            let stored = read_identity(disk.as_ref(), IDENTITY).map_err(in_identity)?;
-            check_owner(&stored, owner).map_err(in_identity)?;
-            Some(stored)
-        } else {
-            check_empty(disk.path(), &names)?;
-            None
-        };
-        let mut identity = match stored {
-            Some(identity) if identity.complete => {
-                marker.map_or(Ok(()), |marker| marker.check(&identity)).map_err(in_identity)?;
-                identity
-            }
+        let mut identity = match examine(disk.as_ref(), marker.as_ref(), owner)? {
+            Some(identity) if identity.complete => identity,
             // The directory is empty or left over from an interrupted creation. It holds no data
             // and can be initialized from scratch.
             unfinished => {
-                check_may_create(marker, disk.path(), owner, "is empty")?;
                 let node_id = match (owner.node_id, unfinished) {
                     (Some(given), _) => given.to_string(),
                     (None, Some(partial)) => partial.node_id,
@@ -266,20 +199,23 @@ impl DataDir {
                     cluster_id: owner.cluster_id.to_owned(),
                     node_id,
                     disk_id: rng.secret()?,
-                    generation: 0,
+                    first_token: 0,
                     open_count: 0,
                     complete: false,
                 };
-                remove_data_files(disk.as_ref(), &names)?;
+                remove_data_files(disk.as_ref())?;
                 write_identity(disk.as_ref(), IDENTITY, &fresh)?;
                 populate(&disk, fresh.disk_id)?;
                 DirectoryIdentity { complete: true, ..fresh }
             }
         };
         identity.open_count += 1;
-        store_identity(disk.as_ref(), &identity)?;
-        let is_marked = marker.map_or(Ok(false), |marker| marker.write(&identity))?;
-        Ok(DataDir { disk, _lock: None, identity, is_marked })
+        if let MarkerUse::Member { first_token, .. } = owner.marker {
+            identity.first_token = identity.first_token.max(first_token);
+        }
+        with_space(disk.as_ref(), || write_identity(disk.as_ref(), IDENTITY, &identity))?;
+        let marker = marker.map(|marker| marker.update(disk.path(), &identity)).transpose()?;
+        Ok(DataDir { disk, _lock: None, identity, marker: marker.unwrap_or(MarkerState::Absent) })
     }
 
     /// Returns the identity of the directory.
@@ -295,8 +231,49 @@ impl DataDir {
     /// Returns whether the parent directory holds a marker file. If there is no marker and
     /// `data_dir_create` is on, a standalone node mistakes a wiped directory for a new one.
     pub fn is_marked(&self) -> bool {
-        self.is_marked
+        !matches!(self.marker, MarkerState::Absent)
     }
+
+    /// Takes the marker of a member's lost directory, if there is one. The caller must honor it.
+    pub fn take_stale_marker(&mut self) -> Option<StaleMarker> {
+        match std::mem::replace(&mut self.marker, MarkerState::Written) {
+            MarkerState::Stale(stale) => return Some(*stale),
+            other => self.marker = other,
+        }
+        None
+    }
+}
+
+/// Checks that `owner` may open or initialize a directory, and returns the stored identity. Changes
+/// nothing.
+fn examine(
+    disk: &dyn Disk,
+    marker: Option<&Marker>,
+    owner: &DirectoryOwner<'_>,
+) -> Result<Option<DirectoryIdentity>> {
+    if owner.cluster_id.is_empty() || owner.cluster_id.len() > CLUSTER_ID_MAX {
+        return Err(Error::invalid(
+            "cluster_id",
+            format_args!("must be 1 to {CLUSTER_ID_MAX} bytes long"),
+        ));
+    }
+    let in_identity = |e: Error| in_file(disk.path().join(IDENTITY).display(), &e);
+    let names = list(disk)?;
+    let stored = if names.iter().any(|name| name == IDENTITY) {
+        let stored = read_identity(disk, IDENTITY).map_err(in_identity)?;
+        check_owner(&stored, owner).map_err(in_identity)?;
+        Some(stored)
+    } else {
+        check_empty(disk.path(), &names)?;
+        None
+    };
+    match stored.as_ref().filter(|stored| stored.complete) {
+        Some(stored) => {
+            marker.map_or(Ok(()), |marker| marker.check(stored)).map_err(in_identity)?
+        }
+        None => check_may_create(marker, disk.path(), owner, "is empty")?,
+    }
+    Ok(stored)
 }
 
 fn open_disk(path: &Path) -> Result<OsDisk> {
@@ -322,7 +299,7 @@ fn is_data_file(name: &str) -> bool {
 fn check_empty(path: &Path, names: &[String]) -> Result<()> {
     // File systems create `lost+found` and `.snapshot` in a new volume. `identity.new` is an
     // initial identity file that was never renamed into place.
-    const IGNORED: [&str; 3] = ["lost+found", ".snapshot", "identity.new"];
+    const IGNORED: [&str; 4] = ["lost+found", ".snapshot", "identity.new", LOCK_FILE];
     let Some(existing) = names.iter().find(|name| !IGNORED.contains(&name.as_str())) else {
         return Ok(());
     };
@@ -338,8 +315,8 @@ fn check_empty(path: &Path, names: &[String]) -> Result<()> {
 }
 
 /// Removes the files of an interrupted creation, except for the identity file.
-fn remove_data_files(disk: &dyn Disk, names: &[String]) -> Result<()> {
-    for name in names.iter().filter(|name| is_data_file(name) && *name != IDENTITY) {
+fn remove_data_files(disk: &dyn Disk) -> Result<()> {
+    for name in list(disk)?.iter().filter(|name| is_data_file(name) && *name != IDENTITY) {
         disk.remove(name).map_err(|e| {
             Error::io(format_args!("cannot remove {}", disk.path().join(name).display()), &e)
         })?;
@@ -401,7 +378,7 @@ fn check_permissions(disk: &OsDisk) -> Result<()> {
 }
 
 fn check_may_create(
-    marker: Option<&Marker<'_>>,
+    marker: Option<&Marker>,
     path: &Path,
     owner: &DirectoryOwner<'_>,
     condition: &str,
@@ -451,17 +428,17 @@ pub(super) fn read_identity(disk: &dyn Disk, name: &str) -> Result<DirectoryIden
     Ok(identity)
 }
 
-/// Writes the identity file. A node must be able to restart on a full disk, so this deletes the
-/// ballast file (a placeholder that reserves space; see `reserve`) if necessary.
-fn store_identity(disk: &dyn Disk, identity: &DirectoryIdentity) -> Result<()> {
-    match write_identity(disk, IDENTITY, identity) {
+/// Calls `write`. A node must be able to restart on a full disk, so this deletes the ballast file
+/// (a placeholder that reserves space; see `reserve`) and tries again if necessary.
+fn with_space(disk: &dyn Disk, mut write: impl FnMut() -> Result<()>) -> Result<()> {
+    match write() {
         Err(error) if is_out_of_space(error.os_errno()) && disk.remove(BALLAST).is_ok() => {
             tracing::warn!(
                 directory = %disk.path().display(),
                 %error,
                 "disk is full; deleted the ballast file to open the data directory"
             );
-            write_identity(disk, IDENTITY, identity)
+            write()
         }
         result => result,
     }
@@ -488,7 +465,12 @@ mod tests {
     use crate::store::crash_disk::{CrashDisk, DiskFault};
 
     fn owner<'a>() -> DirectoryOwner<'a> {
-        DirectoryOwner { cluster_id: "c", node_id: None, create: true, use_marker: true }
+        DirectoryOwner {
+            cluster_id: "c",
+            node_id: None,
+            create: true,
+            marker: MarkerUse::Standalone,
+        }
     }
 
     fn populate(disk: &Arc<dyn Disk>, _: u128) -> Result<()> {
@@ -539,7 +521,7 @@ mod tests {
         assert_rejected(&path, &owner(), Status::DataLost, "identity");
         std::fs::remove_file(path.join("wal-1")).unwrap();
         assert_rejected(&path, &owner(), Status::DataLost, ".data.tenure");
-        std::fs::remove_dir(&path).unwrap();
+        std::fs::remove_dir_all(&path).unwrap();
         assert_rejected(&path, &owner(), Status::DataLost, ".data.tenure");
     }
 
@@ -625,8 +607,8 @@ mod tests {
         let (disk, parent_dir) = (CrashDisk::new(1), CrashDisk::new(2));
         let open = || {
             let (disk, mut rng): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), SeededRng::new(1));
-            let marker = Marker::read(&parent_dir, "data")?;
-            DataDir::open_on(disk, Some(&marker), &owner(), &mut rng, &mut populate)
+            let marker = Marker::read(Arc::new(parent_dir.clone()), "data", MarkerUse::Standalone);
+            DataDir::open_on(disk, Some(marker), &owner(), &mut rng, &mut populate)
         };
         let first = open().unwrap().identity().clone();
         replace(&disk, BALLAST, &[0; 4096]).unwrap();
@@ -642,8 +624,8 @@ mod tests {
     fn creation_survives_power_loss_at_every_step() {
         let open = |disk: &CrashDisk, parent_dir: &CrashDisk| {
             let (disk, mut rng): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), SeededRng::new(1));
-            let marker = Marker::read(parent_dir, "data")?;
-            DataDir::open_on(disk, Some(&marker), &owner(), &mut rng, &mut populate)
+            let marker = Marker::read(Arc::new(parent_dir.clone()), "data", MarkerUse::Standalone);
+            DataDir::open_on(disk, Some(marker), &owner(), &mut rng, &mut populate)
         };
         let mut recreated = 0;
         for seed in 0..20 {

@@ -181,7 +181,7 @@ impl OsDisk {
         self.file(name, libc::O_CREAT)
     }
 
-    fn file(&self, name: &str, flags: libc::c_int) -> io::Result<File> {
+    pub(super) fn file(&self, name: &str, flags: libc::c_int) -> io::Result<File> {
         if name.contains('/') {
             return Err(io::Error::new(ErrorKind::InvalidInput, "file name contains a slash"));
         }

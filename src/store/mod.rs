@@ -16,6 +16,7 @@ mod clock_mark;
 #[cfg_attr(not(test), allow(dead_code))]
 pub(crate) mod crash_disk;
 mod dir;
+mod dir_lock;
 pub mod disk;
 mod marker;
 mod overlay;
@@ -32,6 +33,8 @@ use crate::base::{Error, Result, SystemRng};
 
 pub use clock_mark::{ClockMark, ClockMarkFile};
 pub use dir::{DataDir, DirectoryCreationHook, DirectoryIdentity, DirectoryOwner};
+pub use dir_lock::LOCK_FILE;
+pub use marker::{MarkerUse, StaleMarker};
 pub use reserve::{SpaceReserve, is_shortage};
 pub use state::RedbState;
 pub use sync_times::SyncTimes;

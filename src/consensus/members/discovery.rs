@@ -8,7 +8,7 @@
 //! exchanged a [`PeerRequest::Discover`]. It repeatedly queries all seeds and candidates for their
 //! sets, and initializes Raft with its own set as the membership only if:
 //!
-//! 1. every seed and every candidate has responded, and none of them has a log;
+//! 1. every seed and every candidate has responded, and none of them has a log or has lost one;
 //! 2. every candidate has reported the same set, of at least `bootstrap_expect` nodes; and
 //! 3. its own name sorts first in that set.
 //!
@@ -87,6 +87,9 @@ pub(crate) async fn respond(core: &MemberCore, sender: &SenderIdentity) -> Resul
     if has_log || core.candidates.is_bootstrapping.load(Relaxed) {
         return Ok(PeerResponse::Bootstrapped);
     }
+    if let Some(blocker) = core.shared.observer.bootstrap_blocker() {
+        return Err(unavailable(format!("node {}: {}", core.options.name, blocker.message())));
+    }
     add_candidate(core, sender);
     let expect = core.options.bootstrap_expect as u64;
     Ok(PeerResponse::Candidates { expect, candidates: candidates(core) })
@@ -95,12 +98,14 @@ pub(crate) async fn respond(core: &MemberCore, sender: &SenderIdentity) -> Resul
 /// Tries to bootstrap a cluster until this node is a member. See the module documentation.
 pub(crate) async fn bootstrap(core: Arc<MemberCore>) {
     while core.check_running().is_ok() && core.member(core.raft_id).is_none() {
-        match try_bootstrap(&core).await {
-            Ok(()) => return,
-            Err(error) => {
-                core.report_wait(format!("cannot bootstrap a cluster yet: {}", error.message()));
-            }
-        }
+        let reason = match core.shared.observer.bootstrap_blocker() {
+            Some(blocker) => blocker.message().to_owned(),
+            None => match try_bootstrap(&core).await {
+                Ok(()) => return,
+                Err(error) => format!("cannot bootstrap a cluster yet: {}", error.message()),
+            },
+        };
+        core.report_wait(reason);
         tokio::time::sleep(ATTEMPT_INTERVAL).await;
     }
 }

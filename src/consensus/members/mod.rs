@@ -5,7 +5,9 @@
 //! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So only
 //! one initial member initializes Raft: the one whose name sorts first. If the members are given as
 //! seeds, their addresses are sorted instead. The chosen member waits until all other initial
-//! members have responded that they have no log.
+//! members have responded that they have no log. A node that knows that it has lost its log neither
+//! initializes Raft nor gives that response; see
+//! [`ConsensusObserver::bootstrap_blocker`](super::ConsensusObserver::bootstrap_blocker).
 //!
 //! The first leader then commits the bootstrap command, [`RosterChange::Bootstrap`]. This command
 //! sets the cluster incarnation and the ledger parameters before any operation is proposed.
@@ -268,6 +270,14 @@ async fn try_bootstrap(
                 blocked = true;
             }
         }
+    }
+    if let Some(blocker) = core.shared.observer.bootstrap_blocker() {
+        // Another node may still have the data, so only a node that knows no other gives up.
+        if initial_members.len() == 1 && !raft.is_initialized().await.map_err(fatal)? {
+            return Err(blocker);
+        }
+        core.report_wait(blocker.message().to_owned());
+        return Ok(false);
     }
     core.report_wait(match unreachable {
         Some(error) => {

@@ -283,9 +283,12 @@ async fn handle_request(
                 // the metrics catch up, the sender would wrongly be reported as a non-member.
                 return Err(unavailable("the node is still loading the membership"));
             }
+            // A lost log forbids a bootstrap too, but cannot tell that the sender is no member.
+            let has_lost_log = !has_log && core.shared.observer.bootstrap_blocker().is_some();
+            let is_member = core.member(wire::raft_id_of(sender.instance.disk_id)).is_some();
             PeerResponse::Probed {
-                has_log,
-                member: core.member(wire::raft_id_of(sender.instance.disk_id)).is_some(),
+                has_log: has_log || has_lost_log,
+                member: is_member || has_lost_log,
             }
         }
         PeerRequest::Discover => discovery::respond(core, sender).await?,

@@ -55,7 +55,7 @@ impl RaftTestCluster {
             cluster_id: "test",
             node_id: Some(&node),
             create: true,
-            use_marker: true,
+            marker: crate::store::MarkerUse::Standalone,
         };
         let path = self.dir.path().join(&name);
         let dir = DataDir::open(&path, &owner, &mut SystemRng::new()?, &mut |disk, id| {

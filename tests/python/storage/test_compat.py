@@ -92,7 +92,7 @@ def test_unreadable_directory_is_refused_with_advice_and_unchanged(archive, tmp_
     unpack(archive, tmp_path)
     (directory,) = (path for path in tmp_path.iterdir() if path.is_dir())
     before = contents(tmp_path)
-    with pytest.raises(tenure.DataVersionError, match="the build that wrote it") as refusal:
+    with pytest.raises(tenure.errors.DataVersionError, match="the build that wrote it") as refusal:
         tenure.Node(data_dir=str(directory))
     assert "corrupt" not in str(refusal.value)
     assert contents(tmp_path) == before

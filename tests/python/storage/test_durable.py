@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 
@@ -144,5 +145,21 @@ def test_wiped_directory_is_rejected(data_dir):
         tenure.Node(data_dir=data_dir)
 
 
-def test_member_keeps_no_state_outside_its_directory(member, tmp_path):
-    assert os.listdir(tmp_path) == ["a"]
+def test_member_keeps_only_its_marker_outside_its_directory(member, tmp_path):
+    assert sorted(os.listdir(tmp_path)) == [".a.tenure", "a"]
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_lock_file_excludes_other_machines(data_dir, is_new):
+    """Of the two locks, a network file system shows another machine only that of the file."""
+    data_dir.mkdir(0o700)
+    if not is_new:
+        tenure.Node(data_dir=data_dir).close()
+    with (data_dir / "lock").open("a") as other_machine:
+        fcntl.flock(other_machine, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with pytest.raises(tenure.errors.DataLockedError):
+            tenure.Node(data_dir=data_dir).close()
+        fcntl.flock(other_machine, fcntl.LOCK_UN)
+        with tenure.Node(data_dir=data_dir), pytest.raises(BlockingIOError):
+            fcntl.flock(other_machine, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(other_machine, fcntl.LOCK_EX | fcntl.LOCK_NB)
