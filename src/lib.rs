@@ -111,7 +111,7 @@ pub use self::{
         SharedGate, Verdict, WriteClass,
     },
     node::{
-        Election, Event, Gate, Grant, Granter, Holder, Leadership, LockMode, LockOptions,
-        LossReason, Node, Renew, Session, Watch,
+        Election, Event, Gate, Grant, Granter, HeartbeatReceiver, Holder, Leadership, LockMode,
+        LockOptions, LossReason, Node, Renew, Session, Watch,
     },
 };

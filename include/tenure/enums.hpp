@@ -78,6 +78,7 @@ enum class DenialReason : int32_t {
   Restored = 10,
   WatchdogExpired = 11,
   HeartbeatRejected = 12,
+  Reset = 13,
   Away = 32,
   Frozen = 33,
   UnknownShard = 34,

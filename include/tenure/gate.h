@@ -7,7 +7,7 @@
  * (tenure_gate_hold()) or from the heartbeats of a controller, which is your own service that
  * chooses the primary. A heartbeat echoes a nonce that the gate issued, and the lease TTL counts
  * from the time at which the nonce was issued. A delay in delivering a heartbeat therefore cannot
- * make the lease last longer.
+ * make the lease last longer. If the controller sends no nonce, use a #tenure_heartbeat_receiver.
  *
  * A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
  * tenure_gate_close() shuts a gate down permanently.
@@ -219,6 +219,21 @@ typedef struct tenure_gate_status {
   tenure_bytes json;
 } tenure_gate_status;
 
+/**
+ * Receives the heartbeats of one connection from a controller that sends no nonce. Each
+ * heartbeat's TTL counts from the previous heartbeat on the connection, so one that has waited in
+ * a socket cannot reopen the gate.
+ *
+ * This is safe only if the controller follows "The controller's rules" in
+ * examples/kvgate/kvrocks.md. A protocol that can carry a nonce should use tenure_gate_heartbeat().
+ */
+typedef struct tenure_heartbeat_receiver {
+  /**
+   * Opaque.
+   */
+  uint64_t id;
+} tenure_heartbeat_receiver;
+
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -267,6 +282,26 @@ int32_t tenure_gate_ref_of(struct tenure_gate gate,
 int32_t tenure_gate_set_mode(struct tenure_gate gate, int32_t mode, tenure_error *err);
 
 /**
+ * Returns the name of a mode: "block-write", "log-only" or "disabled".
+ *
+ * @param mode A #tenure_gate_mode.
+ * @return A static string, which is "unknown" for any other value.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+const char *tenure_gate_mode_name(int32_t mode);
+
+/**
+ * Parses the name of a mode, as tenure_gate_mode_name() returns it.
+ *
+ * @param name The name.
+ * @param out_mode Receives a #tenure_gate_mode.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK, or #TENURE_ERR_INVALID_ARGUMENT with the valid names in the message.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_gate_mode_parse(tenure_bytes name, int32_t *out_mode, tenure_error *err);
+
+/**
  * Waits until the gate admits writes. Use tenure_node_subscribe() to learn when it closes.
  *
  * @param gate Gate handle.
@@ -283,7 +318,9 @@ int32_t tenure_gate_wait(struct tenure_gate gate,
                          tenure_error *err);
 
 /**
- * Applies a controller's heartbeat. Threads that write through the gate cannot delay this call.
+ * Applies a heartbeat in which the controller echoes a nonce. Threads that write through the gate
+ * cannot delay this call. Never take the nonce on arrival: if the controller sends none, use a
+ * #tenure_heartbeat_receiver.
  *
  * @param gate Gate handle.
  * @param heartbeat The heartbeat.
@@ -465,6 +502,28 @@ int32_t tenure_gate_status_of(struct tenure_gate gate,
                               tenure_error *err);
 
 /**
+ * Prints the gate's state as `name:value` fields, for the `INFO` command of a Redis-like server.
+ * The fields are `mode`, `phase`, `reason`, `epoch`, `epoch_seen`, `remaining_ms`, `grants`,
+ * `renewals`, `losses`, `in_flight`, `rejected`, `passed` and `uncertain`, as in
+ * #tenure_gate_status. Later releases may add fields.
+ *
+ * @param gate Gate handle.
+ * @param prefix Precedes each field, such as "lease_". At most 256 bytes.
+ * @param line_end Follows each field, such as CR LF. At most 256 bytes.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_gate_info(struct tenure_gate gate,
+                         tenure_bytes prefix,
+                         tenure_bytes line_end,
+                         char **out_text,
+                         size_t *out_len,
+                         tenure_error *err);
+
+/**
  * Shuts down the gate without waiting: it never admits a write again. In-flight writes finish as
  * uncertain. The lease is released when the last of those writes finishes, unless it expires
  * first. Idempotent.
@@ -485,6 +544,72 @@ int32_t tenure_gate_close(struct tenure_gate gate, tenure_error *err);
  *   nothing in a forked child.
  */
 void tenure_gate_free(struct tenure_gate gate);
+
+/**
+ * Creates the receiver of one connection. Never share a receiver between connections.
+ *
+ * @param gate Gate handle.
+ * @param name The controller's name for this server: 1 to 64 printable ASCII characters.
+ *   `{NULL, 0}` selects the setting `node_id`.
+ * @param out_receiver Receives the handle. Free it with tenure_heartbeat_receiver_free().
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_heartbeat_receiver_open(struct tenure_gate gate,
+                                       tenure_bytes name,
+                                       struct tenure_heartbeat_receiver *out_receiver,
+                                       tenure_error *err);
+
+/**
+ * Applies a heartbeat. Reply to the controller only after this call has returned.
+ *
+ * @param receiver Receiver handle.
+ * @param primary The server that the heartbeat names as the primary. Another server's name grants
+ *   nothing, and has the effect of tenure_gate_observe().
+ * @param version The controller's version, which may be 0. The epoch is `version + 1`.
+ * @param ttl_ms Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK only if the lease was granted or renewed. #TENURE_ERR_DENIED for another
+ *   server's name, for the first heartbeat on the connection or after tenure_gate_reset(), and if
+ *   the previous heartbeat is older than the TTL; #TENURE_ERR_MISUSE if the receiver has no name
+ *   and `node_id` is not set. Otherwise as tenure_gate_heartbeat().
+ * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
+ *   is new.
+ */
+TENURE_MUST_USE
+int32_t tenure_heartbeat_receiver_receive(struct tenure_heartbeat_receiver receiver,
+                                          tenure_bytes primary,
+                                          uint64_t version,
+                                          uint64_t ttl_ms,
+                                          tenure_error *err);
+
+/**
+ * Like tenure_heartbeat_receiver_receive(), for a protocol that names no primary. Every heartbeat
+ * is then a grant, so the controller must send heartbeats to the primary alone.
+ *
+ * @param receiver Receiver handle.
+ * @param version The controller's version, which may be 0. The epoch is `version + 1`.
+ * @param ttl_ms Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`.
+ * @param err Receives error details. May be NULL.
+ * @return As tenure_heartbeat_receiver_receive().
+ * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
+ *   is new.
+ */
+TENURE_MUST_USE
+int32_t tenure_heartbeat_receiver_receive_unnamed(struct tenure_heartbeat_receiver receiver,
+                                                  uint64_t version,
+                                                  uint64_t ttl_ms,
+                                                  tenure_error *err);
+
+/**
+ * Frees a receiver when its connection closes. The lease is unchanged.
+ *
+ * @param receiver Handle to free. May be zero or already freed.
+ * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
+ *   nothing in a forked child.
+ */
+void tenure_heartbeat_receiver_free(struct tenure_heartbeat_receiver receiver);
 
 #ifdef __cplusplus
 }  // extern "C"

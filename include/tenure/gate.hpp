@@ -11,6 +11,16 @@
 
 namespace tenure {
 
+/// Returns "block-write", "log-only" or "disabled".
+inline const char* to_string(GateMode mode) noexcept {
+  return tenure_gate_mode_name(static_cast<int32_t>(mode));
+}
+
+/// Parses the name of a mode. The error lists the valid names.
+inline Result<GateMode> parse_gate_mode(std::string_view name) {
+  return detail::get<GateMode, int32_t>(tenure_gate_mode_parse, name);
+}
+
 /// See #tenure_heartbeat.
 struct Heartbeat {
   uint64_t epoch;
@@ -23,6 +33,32 @@ struct HeartbeatReply {
   uint64_t epoch;
   milliseconds remaining;
   uint64_t next_nonce;
+};
+
+/// Receives the heartbeats of one connection from a controller that sends no nonce. It is safe only
+/// under "The controller's rules" in examples/kvgate/kvrocks.md. See #tenure_heartbeat_receiver.
+class [[nodiscard]] HeartbeatReceiver {
+ public:
+  /// Takes ownership of a handle.
+  explicit HeartbeatReceiver(tenure_heartbeat_receiver handle) noexcept : handle_(handle) {}
+
+  /// Applies a heartbeat. Fails unless it has granted or renewed the lease, which the first one on
+  /// a connection never does. Reply to the controller only after this call has returned.
+  /// @param primary The server that the heartbeat names. Another server's name grants nothing.
+  /// @param version The controller's version, which may be 0. The epoch is `version + 1`.
+  /// @param ttl Lease TTL, which counts from the previous heartbeat on the connection.
+  Result<void> receive(std::string_view primary, uint64_t version, milliseconds ttl) {
+    return detail::call(tenure_heartbeat_receiver_receive, get(), primary, version, ttl);
+  }
+  /// Like receive(), for a protocol that names no primary. Every heartbeat is then a grant, so the
+  /// controller must send heartbeats to the primary alone.
+  Result<void> receive_unnamed(uint64_t version, milliseconds ttl) {
+    return detail::call(tenure_heartbeat_receiver_receive_unnamed, get(), version, ttl);
+  }
+  tenure_heartbeat_receiver get() const noexcept { return handle_.get(); }
+
+ private:
+  detail::Handle<tenure_heartbeat_receiver, tenure_heartbeat_receiver_free> handle_;
 };
 
 /// See #tenure_gate_status.
@@ -104,8 +140,15 @@ class [[nodiscard]] Gate : public GateRef {
   Result<uint64_t> wait(milliseconds timeout = forever) const {
     return detail::get<uint64_t>(tenure_gate_wait, get(), timeout);
   }
-  /// Applies a controller's heartbeat. Fails unless it has granted or renewed the lease. Send the
-  /// error to the controller, with next_nonce().
+  /// Returns the receiver for a new connection of a controller that sends no nonce.
+  /// @param name The controller's name for this server. The default is the setting `node_id`.
+  Result<HeartbeatReceiver> heartbeat_receiver(std::optional<std::string_view> name = {}) const {
+    return detail::get<HeartbeatReceiver, tenure_heartbeat_receiver>(tenure_heartbeat_receiver_open,
+                                                                     get(), name);
+  }
+  /// Applies a heartbeat in which the controller echoes a nonce. Never take the nonce on arrival.
+  /// Fails unless it has granted or renewed the lease. Send the error to the controller, with
+  /// next_nonce().
   Result<HeartbeatReply> heartbeat(const Heartbeat& heartbeat) {
     tenure_heartbeat in = TENURE_HEARTBEAT_INIT;
     tenure_heartbeat_reply out = TENURE_HEARTBEAT_REPLY_INIT;
@@ -128,6 +171,11 @@ class [[nodiscard]] Gate : public GateRef {
   }
   Result<void> set_mode(GateMode mode) {
     return detail::call(tenure_gate_set_mode, get(), static_cast<int32_t>(mode));
+  }
+  /// Sets the mode by its name. See parse_gate_mode().
+  Result<void> set_mode(std::string_view name) {
+    const Result<GateMode> mode = parse_gate_mode(name);
+    return mode ? set_mode(*mode) : mode.error();
   }
   /// Drops the lease and stops campaigning, for a node that has become a replica.
   Result<void> reset() { return detail::call(tenure_gate_reset, get()); }
@@ -173,6 +221,12 @@ class [[nodiscard]] Gate : public GateRef {
                       s.uncertain,
                       std::move(leader),
                       detail::copy(s.json)};
+  }
+  /// Prints the status as lines such as `lease_epoch:7`, for an `INFO` command. See
+  /// tenure_gate_info().
+  Result<std::string> info(std::string_view prefix = "lease_",
+                           std::string_view line_end = "\r\n") const {
+    return detail::get_text(tenure_gate_info, get(), prefix, line_end);
   }
   tenure_gate get() const noexcept { return handle_.get(); }
 

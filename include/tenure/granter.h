@@ -139,7 +139,8 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
  *   holder issued the nonce.
  * @param nonce A value that the holder's gate issued and that the heartbeat echoes. The holder
  *   gets it from tenure_gate_next_nonce(), or from the gate's reply to the previous heartbeat.
- *   Pass 0 if the holder keeps its nonces, and then call this only after its previous reply.
+ *   Pass 0 if the holder has a #tenure_heartbeat_receiver. Then call this only after the holder's
+ *   previous reply, and send the epoch minus 1 as the version.
  * @param out_grant Receives the result. Free it with tenure_free().
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_FOUND if the lease was never assigned; #TENURE_ERR_NOT_HOLDER if its

@@ -179,6 +179,7 @@ typedef struct tenure_node_opts {
   uint32_t reserved0;
   /**
    * Settings as `name = value` lines, at most 1 MiB. A line that starts with `#` is a comment.
+   * tenure_config_read() returns those of a file.
    */
   tenure_bytes config;
   /**
@@ -287,6 +288,20 @@ typedef void (*tenure_done_fn)(void *user, int32_t status, uint64_t token, const
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
+
+/**
+ * Reads and checks a settings file, and returns its text for the `config` of #tenure_node_opts.
+ * The library reads no environment variable, so the host chooses the file.
+ *
+ * @param path Path of the file, in UTF-8.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_IO; #TENURE_ERR_UNKNOWN_OPTION or #TENURE_ERR_INVALID_ARGUMENT, with the
+ *   file and the line in the message. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. Waits for the disk. May be called from a callback.
+ */
+int32_t tenure_config_read(tenure_bytes path, char **out_text, size_t *out_len, tenure_error *err);
 
 /**
  * Opens a node. It is in memory by default, and durable with the setting `data_dir`.

@@ -15,6 +15,12 @@ namespace tenure {
 /// Settings as name-value pairs. docs/reference/configuration.md lists them.
 using Settings = std::vector<std::pair<std::string, std::string>>;
 
+/// Reads and checks a settings file, for the `config` of Node::open() or connect(). An error names
+/// the file and the line.
+inline Result<std::string> read_config(std::string_view path) {
+  return detail::get_text(tenure_config_read, path);
+}
+
 /// See #tenure_event. The string views are valid only during the callback.
 struct Event {
   EventKind kind;
@@ -149,7 +155,7 @@ class [[nodiscard]] Node {
  public:
   /// Opens a node, as in `Node::open({{"node_id", "a"}, {"data_dir", "/var/lib/a"}})`.
   /// @param settings Settings, applied after `config`. If both are empty, the node is in memory.
-  /// @param config Settings as `name = value` lines.
+  /// @param config Settings as `name = value` lines, such as those of read_config().
   static Result<Node> open(const Settings& settings = {}, std::string_view config = {}) {
     return detail::with_node_opts(settings, config, [](const tenure_node_opts* opts) {
       return detail::get<Node, tenure_node>(tenure_node_open_abi, TENURE_ABI_VERSION, opts);
@@ -287,7 +293,7 @@ class [[nodiscard]] Node {
 /// Opens a client of a cluster, without waiting for a connection.
 /// @param addresses Member addresses, as `host:port,...`.
 /// @param settings Settings, applied after `config`.
-/// @param config Settings as `name = value` lines.
+/// @param config Settings as `name = value` lines, such as those of read_config().
 inline Result<Node> connect(std::string_view addresses, const Settings& settings = {},
                             std::string_view config = {}) {
   return detail::with_node_opts(settings, config, [&](const tenure_node_opts* opts) {

@@ -213,6 +213,30 @@ class [[nodiscard]] Permit
   }
 };
 
+namespace detail {
+
+template <class F>
+auto run_change(F& change, [[maybe_unused]] Permit& permit) {
+  if constexpr (std::is_invocable_v<F&, Permit&>) {
+    return change(permit);
+  } else {
+    return change();
+  }
+}
+
+template <class F>
+using ChangeResult = decltype(run_change(std::declval<F&>(), std::declval<Permit&>()));
+
+inline Error denied(DenialReason reason) {
+  const Status status = reason == DenialReason::Closed     ? Status::Closed
+                        : reason == DenialReason::Forked   ? Status::Forked
+                        : reason == DenialReason::Poisoned ? Status::Poisoned
+                                                           : Status::Denied;
+  return Error(status, std::string("the gate is closed: ") + to_string(reason));
+}
+
+}  // namespace detail
+
 /// A copyable reference to a gate, from a Gate or from Replica::gate(). It never dangles: after the
 /// gate has been shut down or destroyed, the reference rejects all writes.
 class GateRef {
@@ -232,6 +256,30 @@ class GateRef {
     return Permit(std::in_place, [&](tenure_permit* out) {
       return tenure_gate_enter_class(ref_, static_cast<uint32_t>(write_class), out);
     });
+  }
+  /// Runs `change()` or `change(Permit&)` under a permit, and returns its result only after
+  /// Verdict::Held. Acknowledge the write after this call, never inside `change`.
+  ///
+  /// After Status::Uncertain, the write may have taken effect. After any other error, `change` has
+  /// not run: Status::Denied if the gate is closed; Status::Closed, Status::Forked or
+  /// Status::Poisoned if it can never reopen; Status::Misuse for the gate of a replica group, whose
+  /// verdict needs the offset of Permit::finish_at().
+  template <class F>
+  auto write(F&& change) const -> Result<detail::ChangeResult<F>> {
+    if (in_group())
+      return Error(Status::Misuse,
+                   "cannot write to a replica group without an offset; use enter()");
+    Permit permit = enter();
+    if (!permit) return detail::denied(permit.reason());
+    const uint64_t epoch = permit.epoch();
+    if constexpr (std::is_void_v<detail::ChangeResult<F>>) {
+      detail::run_change(change, permit);
+      if (permit.finish() == Verdict::Held) return {};
+    } else {
+      Result<detail::ChangeResult<F>> result(detail::run_change(change, permit));
+      if (permit.finish() == Verdict::Held) return result;
+    }
+    return Error(Status::Uncertain, "outcome unknown: the lease ended during the write", epoch);
   }
   /// Borrows the permit that is bound to this thread. Without one, the borrow is rejected with
   /// DenialReason::Unbound.

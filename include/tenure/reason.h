@@ -23,7 +23,7 @@ enum tenure_reason
    */
   TENURE_REASON_NONE = 0,
   /**
-   * No lease was granted since the gate was created or reset.
+   * No lease was granted since the gate was created.
    */
   TENURE_REASON_NEVER_GRANTED = 1,
   /**
@@ -72,6 +72,10 @@ enum tenure_reason
    * tenure_gate_heartbeat() says why.
    */
   TENURE_REASON_HEARTBEAT_REJECTED = 12,
+  /**
+   * No lease was granted since tenure_gate_reset(), or since a replica group reset the gate.
+   */
+  TENURE_REASON_RESET = 13,
   /**
    * Only for writes that name a shard: another group owns the shard. Redirect the client.
    */

@@ -125,6 +125,7 @@ class DenialReason(_StrEnum):
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
     - ``HEARTBEAT_REJECTED``: the gate has no lease, and has rejected a heartbeat.
+    - ``RESET``: the gate has had no lease since ``reset()``.
     - ``POISONED``: an earlier failure disabled the node.
     - ``FORKED``: the gate belongs to the parent process.
     - ``CLOSED``: the gate was shut down permanently by ``close()``.
@@ -143,6 +144,7 @@ class DenialReason(_StrEnum):
     RESTORED = "restored"
     WATCHDOG_EXPIRED = "watchdog_expired"
     HEARTBEAT_REJECTED = "heartbeat_rejected"
+    RESET = "reset"
     POISONED = "poisoned"
     FORKED = "forked"
     CLOSED = "closed"

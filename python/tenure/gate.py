@@ -23,7 +23,7 @@ from tenure.enums import GateMode, WriteClass
 from tenure.status import GateStatus, _gate_status
 from tenure.types import Duration, HeartbeatReply, Key, Leader, PendingGrant
 
-__all__ = ["Gate", "Permit", "SharedGate", "Verdict"]
+__all__ = ["Gate", "HeartbeatReceiver", "Permit", "SharedGate", "Verdict"]
 
 
 class SharedGate:
@@ -79,11 +79,52 @@ class SharedGate:
         return f"<tenure.gate.SharedGate with {self.slots} slots>"
 
 
+class HeartbeatReceiver(NonCopyable):
+    """Receives the heartbeats of one connection from a controller that sends no nonce.
+
+    Each heartbeat's TTL counts from the previous heartbeat on the connection, so one that has
+    waited in a socket cannot reopen the gate. Never share a receiver between connections.
+
+    This is safe only if the controller follows "The controller's rules" in
+    ``examples/kvgate/kvrocks.md``. A protocol that can carry a nonce should use
+    :meth:`Gate.heartbeat`.
+    """
+
+    def __init__(self, core: _core.HeartbeatReceiver) -> None:
+        self._core = core
+
+    def receive(self, primary: str, version: int, *, ttl: Duration) -> None:
+        """Applies a heartbeat. Reply to the controller only after this call.
+
+        ``primary`` is the server that the heartbeat names. Another server's name grants nothing,
+        and has the effect of :meth:`Gate.observe`. ``version`` is the controller's version, which
+        may be 0. The epoch is ``version + 1``.
+
+        Returns only if the lease was granted or renewed. Raises ``DeniedError`` for another
+        server's name, for the first heartbeat on the connection or after :meth:`Gate.reset`, and if
+        the previous heartbeat is older than ``ttl``. Raises ``MisuseError`` if the receiver has no
+        name and ``node_id`` is not set. The other errors are those of :meth:`Gate.heartbeat`.
+        """
+        self._core.receive(primary, version, ttl)
+
+    def receive_unnamed(self, version: int, *, ttl: Duration) -> None:
+        """Like :meth:`receive`, for a protocol that names no primary.
+
+        Every heartbeat is then a grant, so the controller must send heartbeats to the primary
+        alone.
+        """
+        self._core.receive_unnamed(version, ttl)
+
+    def __repr__(self) -> str:
+        return "<tenure.gate.HeartbeatReceiver>"
+
+
 class Gate(NonCopyable):
     """A write gate. Leaving a ``with gate:`` block shuts the gate down permanently.
 
-    The gate rejects writes until it obtains a lease through :meth:`heartbeat`, :meth:`hold` or
-    :meth:`campaign`. It is thread-safe. :meth:`write` and :meth:`check` never block.
+    The gate rejects writes until it obtains a lease through :meth:`heartbeat`,
+    :meth:`heartbeat_receiver`, :meth:`hold` or :meth:`campaign`. It is thread-safe. :meth:`write`
+    and :meth:`check` never block.
     """
 
     def __init__(self, node: BaseNode, core: _core.Gate) -> None:
@@ -149,12 +190,20 @@ class Gate(NonCopyable):
         """
         self._core.check_epoch(epoch)
 
+    def heartbeat_receiver(self, name: str | None = None) -> HeartbeatReceiver:
+        """Returns the receiver for a new connection of a controller that sends no nonce.
+
+        ``name`` is the controller's name for this server. The default is the setting ``node_id``.
+        """
+        return HeartbeatReceiver(self._core.heartbeat_receiver(name))
+
     def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None) -> HeartbeatReply:
         """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.
 
         ``nonce`` is a value that this gate issued earlier, through :meth:`next_nonce` or a
-        heartbeat reply. The lease expires ``ttl`` after the nonce was issued, so a delayed
-        heartbeat cannot extend the lease too far.
+        heartbeat reply, and that the controller has echoed. The lease expires ``ttl`` after the
+        nonce was issued, so a delayed heartbeat cannot extend the lease too far. Never take the
+        nonce on arrival: if the controller sends none, use :meth:`heartbeat_receiver`.
 
         Returns only if the lease was granted or renewed. Raises ``DeniedError`` if the nonce is
         missing, unknown or older than ``ttl``, if the epoch has been drained, or if the host has

@@ -11,12 +11,15 @@ Its *term* is the fencing token of that lock.
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Callable
 from typing import NamedTuple
 
 from tenure import _core
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._locks.grant import BaseNode, keep_open, mark_closed
+from tenure._locks.heartbeat_loop import HeartbeatLoop
 from tenure.types import Duration, Key
 
 __all__ = ["Granter", "IssuedLease", "LeaseGrant"]
@@ -97,11 +100,41 @@ class Granter(NonCopyable):
         """Renews the lease ``key`` for ``ttl``, and returns the grant to send to its holder.
 
         ``nonce`` comes from the holder's ``gate.next_nonce()`` or its last heartbeat reply.
-        Pass ``None`` if the holder keeps its nonces, and then call this only after the holder's
-        previous reply. Raises ``NotHolderError`` if the lease is unassigned or its holder has
-        stepped down.
+        Pass ``None`` if the holder has a heartbeat receiver. Then call this only after the holder's
+        previous reply, and send the epoch minus 1 as the version, as :meth:`promote_and_renew`
+        does. Raises ``NotHolderError`` if the lease is unassigned or its holder has stepped down.
         """
         return LeaseGrant(*self._core.heartbeat(key, ttl, nonce))
+
+    def promote_and_renew(
+        self,
+        key: Key,
+        holder: str,
+        send: Callable[[str, int, float], bool],
+        *,
+        ttl: Duration,
+        stop: threading.Event | None = None,
+    ) -> None:
+        """Promotes ``holder`` as soon as that is safe, and renews its lease until it fails.
+
+        This is the loop of a controller whose servers have a
+        :class:`~tenure.gate.HeartbeatReceiver`. Five times per ``ttl``, it records the lease and
+        calls ``send(holder, version, ttl)``, with the epoch minus 1 and the TTL in seconds.
+
+        ``send`` sends one heartbeat, waits for the reply, and returns whether the lease was
+        renewed. If no reply arrives within a fifth of ``ttl``, it must close its connection and
+        return ``False``. See "The controller's rules" in ``examples/kvgate/kvrocks.md``.
+
+        Returns once three heartbeats in a row have failed and none has succeeded for half of
+        ``ttl``. The caller then chooses the next holder. Also returns when ``stop`` is set, or
+        after another thread has called :meth:`acknowledge` or :meth:`promote`. Raises the errors of
+        ``send`` and of the granter, such as ``FencedError``.
+        """
+        loop = HeartbeatLoop(self._core, key, holder, ttl)
+        stop = threading.Event() if stop is None else stop
+        while loop.pause is not None and not stop.wait(loop.pause):
+            if (version := loop.record()) is not None:
+                loop.report(send(holder, version, loop.ttl))
 
     def acknowledge(self, key: Key, epoch: int) -> None:
         """Records that the holder of the lease ``key`` has stopped writing in ``epoch``.

@@ -71,7 +71,7 @@ pub mod kind {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum DenialReason {
-    /// No lease has been granted since the gate was created or reset.
+    /// No lease has been granted since the gate was created.
     NeverGranted = 1,
     /// The lease has expired, or is too close to expiry for a new write to complete.
     Expired = 2,
@@ -98,11 +98,13 @@ pub enum DenialReason {
     WatchdogExpired = 11,
     /// The gate has no lease, and has rejected a heartbeat since it last had one.
     HeartbeatRejected = 12,
+    /// The host or its replica group has reset the gate, and no lease has been granted since.
+    Reset = 13,
 }
 
 impl DenialReason {
     /// Every reason, in numeric order.
-    pub const ALL: [DenialReason; 12] = [
+    pub const ALL: [DenialReason; 13] = [
         DenialReason::NeverGranted,
         DenialReason::Expired,
         DenialReason::Superseded,
@@ -115,6 +117,7 @@ impl DenialReason {
         DenialReason::Restored,
         DenialReason::WatchdogExpired,
         DenialReason::HeartbeatRejected,
+        DenialReason::Reset,
     ];
 
     /// Converts a C ABI code. Returns `None` if the code is unknown.
@@ -137,6 +140,7 @@ impl DenialReason {
             DenialReason::Restored => "restored",
             DenialReason::WatchdogExpired => "watchdog_expired",
             DenialReason::HeartbeatRejected => "heartbeat_rejected",
+            DenialReason::Reset => "reset",
         }
     }
 }

@@ -121,8 +121,7 @@ impl fmt::Display for GateEvent {
                 }
                 Ok(())
             }
-            // A reset leaves the gate as if it had never had a lease.
-            GateEvent::Lost { epoch, reason: DenialReason::NeverGranted } => {
+            GateEvent::Lost { epoch, reason: DenialReason::Reset } => {
                 write!(f, "closed, epoch {epoch} given up")
             }
             GateEvent::Lost { epoch, reason } => write!(f, "closed, epoch {epoch} lost: {reason}"),

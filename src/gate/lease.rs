@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::nonces::Nonce;
 use crate::base::{Error, Moment, Status};
 
 /// The holder's view of its lease.
@@ -65,6 +66,20 @@ pub struct Heartbeat {
     pub nonce: Option<u64>,
 }
 
+/// A heartbeat with either kind of nonce.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Renewal {
+    pub(crate) epoch: u64,
+    pub(crate) ttl_ns: u64,
+    pub(crate) nonce: Nonce,
+}
+
+impl From<&Heartbeat> for Renewal {
+    fn from(&Heartbeat { epoch, ttl_ns, nonce }: &Heartbeat) -> Renewal {
+        Renewal { epoch, ttl_ns, nonce: Nonce::Echoed(nonce) }
+    }
+}
+
 /// Why a well-formed heartbeat did not renew the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeartbeatRejection {
@@ -74,6 +89,10 @@ pub enum HeartbeatRejection {
     UnknownNonce,
     /// The heartbeat's TTL had already elapsed when the heartbeat arrived.
     Expired,
+    /// The receiver has no valid nonce: the connection is new, or the gate was reset.
+    FirstOnConnection,
+    /// The receiver's nonce, which dates from the previous heartbeat, is older than the TTL.
+    LateOnConnection,
     /// The gate is draining another epoch, or may never use this epoch again. An epoch cannot be
     /// used again after its drain, or after the machine was restored from a snapshot.
     Draining,
@@ -85,12 +104,21 @@ impl HeartbeatRejection {
     /// Returns what was wrong, and what to do about it.
     pub const fn advice(self) -> &'static str {
         match self {
-            HeartbeatRejection::NoNonce => "it has no nonce; echo one from next_nonce",
+            HeartbeatRejection::NoNonce => {
+                "it has no nonce; echo one from next_nonce, or use a heartbeat receiver"
+            }
             HeartbeatRejection::UnknownNonce => {
                 "its nonce is unknown or no longer valid; echo a new one from next_nonce"
             }
             HeartbeatRejection::Expired => {
                 "its TTL has elapsed since its nonce was issued; echo a new one from next_nonce"
+            }
+            HeartbeatRejection::FirstOnConnection => {
+                "it is the first on its connection, or since a reset; send the next one"
+            }
+            HeartbeatRejection::LateOnConnection => {
+                "its TTL has elapsed since the previous heartbeat on its connection; send the \
+                 next one"
             }
             HeartbeatRejection::Draining => {
                 "the gate is draining, or has retired this epoch; a higher epoch reopens it \

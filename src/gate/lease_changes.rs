@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use super::cell::DenialReason;
 use super::event::GateEvent;
-use super::lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
+use super::lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply, Renewal};
+use super::nonces::{KeptNonce, Nonce};
 use super::protocol;
 use super::publisher::Publisher;
 use super::stats::{self, GateStatus};
@@ -58,38 +59,58 @@ impl Publisher {
         rng: &mut dyn Rng,
         events: &mut Vec<GateEvent>,
     ) -> Result<HeartbeatReply> {
+        let grant = self.renew(&heartbeat.into(), now, events)?;
+        let next_nonce = self.nonces.issue(now, rng);
+        Ok(HeartbeatReply { epoch: grant.epoch, remaining_ns: grant.remaining_ns, next_nonce })
+    }
+
+    /// Like [`Publisher::heartbeat`], for either kind of nonce. Issues no new nonce.
+    pub(crate) fn renew(
+        &mut self,
+        heartbeat: &Renewal,
+        now: Moment,
+        events: &mut Vec<GateEvent>,
+    ) -> Result<GrantReply> {
         self.check_heartbeat(heartbeat).inspect_err(|_| self.blame_heartbeat())?;
-        let sent = self.lease_start(heartbeat).map_err(|r| self.reject_heartbeat(r))?;
+        let sent =
+            self.nonces.lease_start(heartbeat.nonce).map_err(|r| self.reject_heartbeat(r))?;
         let grant = self.apply_grant(heartbeat.epoch, heartbeat.ttl_ns, sent, now, events)?;
         if let Some(rejection) = grant.rejection {
             self.blame_heartbeat();
-            return Err(rejection.into_error());
+            return Err(match (rejection, heartbeat.nonce) {
+                (HeartbeatRejection::Expired, Nonce::Kept(_)) => {
+                    HeartbeatRejection::LateOnConnection.into_error()
+                }
+                _ => rejection.into_error(),
+            });
         }
         if let Some(lease) = &mut self.lease {
             lease.heartbeat_interval =
                 Some(Duration::from_nanos(heartbeat.ttl_ns / HEARTBEATS_PER_TTL));
         }
-        let next_nonce = self.nonces.issue(now, rng);
-        Ok(HeartbeatReply { epoch: grant.epoch, remaining_ns: grant.remaining_ns, next_nonce })
+        Ok(grant)
     }
 
     /// A gate that merely lacks a lease tells its writers that the controller is trying in vain.
     fn blame_heartbeat(&mut self) {
-        let lacks_lease = matches!(self.reason, DenialReason::NeverGranted | DenialReason::Expired);
+        let lacks_lease = matches!(
+            self.reason,
+            DenialReason::NeverGranted | DenialReason::Reset | DenialReason::Expired
+        );
         if lacks_lease && !self.open && self.lease.is_none() {
             self.set_reason(Some(DenialReason::HeartbeatRejected));
         }
     }
 
-    /// Returns whether [`Publisher::heartbeat`] would accept this heartbeat at `now`.
-    pub fn accepts(&self, heartbeat: &Heartbeat, now: Moment) -> bool {
+    /// Returns whether [`Publisher::renew`] would accept this heartbeat at `now`.
+    pub(crate) fn accepts(&self, heartbeat: &Renewal, now: Moment) -> bool {
         self.check_heartbeat(heartbeat).is_ok()
-            && self.lease_start(heartbeat).is_ok_and(|sent| {
+            && self.nonces.lease_start(heartbeat.nonce).is_ok_and(|sent| {
                 self.rejection_reason(heartbeat.epoch, heartbeat.ttl_ns, sent, now).is_none()
             })
     }
 
-    fn check_heartbeat(&self, heartbeat: &Heartbeat) -> Result<()> {
+    fn check_heartbeat(&self, heartbeat: &Renewal) -> Result<()> {
         self.check_alive()?;
         let minimum = self.options.ttl_min_ns;
         if heartbeat.ttl_ns == 0 {
@@ -111,12 +132,9 @@ impl Publisher {
         self.check_owner(heartbeat.epoch)
     }
 
-    fn lease_start(
-        &self,
-        heartbeat: &Heartbeat,
-    ) -> std::result::Result<Moment, HeartbeatRejection> {
-        let nonce = heartbeat.nonce.ok_or(HeartbeatRejection::NoNonce)?;
-        self.nonces.issued_at(nonce).ok_or(HeartbeatRejection::UnknownNonce)
+    /// Like [`Publisher::next_nonce`], for a heartbeat receiver.
+    pub(crate) fn keep_nonce(&self, now: Moment) -> KeptNonce {
+        self.nonces.keep(now)
     }
 
     /// Issues a nonce for the next heartbeat. That heartbeat's TTL counts from `now`.
@@ -218,7 +236,7 @@ impl Publisher {
         self.check_alive()?;
         self.nonces.clear();
         self.draining = None;
-        self.drop_lease(DenialReason::NeverGranted, events);
+        self.drop_lease(DenialReason::Reset, events);
         Ok(())
     }
 
@@ -313,7 +331,7 @@ impl Publisher {
         match epoch {
             Some(epoch) if open => {
                 self.report_loss(epoch, reason, events);
-                if !matches!(reason, DenialReason::Closed | DenialReason::NeverGranted) {
+                if !matches!(reason, DenialReason::Closed | DenialReason::Reset) {
                     self.report_overrun(epoch, events);
                 }
             }

@@ -6,15 +6,33 @@
 //! this gate, and the TTL counts from the nonce's issue time. That time is always before the
 //! controller sent the heartbeat.
 //!
-//! Only that order matters, so the nonce need not travel. A host may keep it for the next heartbeat
-//! on a connection, if the controller sends that heartbeat only after the previous reply.
+//! Only that order matters, so the nonce need not travel. A heartbeat receiver keeps it for the
+//! next heartbeat on a connection, which the controller sends only after the previous reply.
 
 use std::collections::VecDeque;
 
+use super::lease::HeartbeatRejection;
 use crate::base::{Moment, Rng};
 
 /// Number of nonces retained. If more heartbeats than this are in flight, the oldest are rejected.
 const MAX_NONCES: usize = 64;
+
+/// A nonce that never leaves the process. It holds its own issue time, so any number of
+/// connections can keep one without evicting another's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeptNonce {
+    issued: Moment,
+    invalidations: u64,
+}
+
+/// The nonce of a heartbeat, which may be missing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Nonce {
+    /// The controller has sent it back.
+    Echoed(Option<u64>),
+    /// A heartbeat receiver has kept it.
+    Kept(Option<KeptNonce>),
+}
 
 /// Issued nonces and their issue times, oldest first.
 #[derive(Debug, Default)]
@@ -41,8 +59,24 @@ impl Nonces {
 
     /// Returns the issue time of `nonce`, or `None` if it is unknown. A retry may reuse a nonce:
     /// the issue time is unchanged, so the retry does not extend the lease.
-    pub(super) fn issued_at(&self, nonce: u64) -> Option<Moment> {
+    fn issued_at(&self, nonce: u64) -> Option<Moment> {
         self.issued.iter().find(|(n, _)| *n == nonce).map(|(_, at)| *at)
+    }
+
+    pub(super) fn keep(&self, now: Moment) -> KeptNonce {
+        KeptNonce { issued: now, invalidations: self.invalidations }
+    }
+
+    /// Returns the time from which the TTL of a heartbeat with `nonce` counts.
+    pub(super) fn lease_start(&self, nonce: Nonce) -> Result<Moment, HeartbeatRejection> {
+        match nonce {
+            Nonce::Echoed(None) => Err(HeartbeatRejection::NoNonce),
+            Nonce::Echoed(Some(nonce)) => {
+                self.issued_at(nonce).ok_or(HeartbeatRejection::UnknownNonce)
+            }
+            Nonce::Kept(Some(kept)) if kept.invalidations == self.invalidations => Ok(kept.issued),
+            Nonce::Kept(_) => Err(HeartbeatRejection::FirstOnConnection),
+        }
     }
 
     pub(super) fn clear(&mut self) {

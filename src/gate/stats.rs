@@ -108,6 +108,30 @@ pub struct GateStatus {
     pub longest_gap_us: u64,
 }
 
+impl GateStatus {
+    /// Returns the main fields for the `INFO` command of a Redis-like server. Each is printed as
+    /// `prefix`, `name:value` and `line_end`.
+    pub fn info(&self, prefix: &str, line_end: &str) -> String {
+        let rejected: u64 = self.rejected.iter().map(|(_, count)| count).sum();
+        let fields: [(&str, &dyn std::fmt::Display); 13] = [
+            ("mode", &self.mode),
+            ("phase", &self.phase.name()),
+            ("reason", &self.reason.map_or("none", DenialReason::name)),
+            ("epoch", &self.epoch),
+            ("epoch_seen", &self.epoch_seen),
+            ("remaining_ms", &self.remaining_ms),
+            ("grants", &self.grants),
+            ("renewals", &self.renewals),
+            ("losses", &self.losses),
+            ("in_flight", &self.in_flight),
+            ("rejected", &rejected),
+            ("passed", &self.passed),
+            ("uncertain", &self.uncertain),
+        ];
+        fields.map(|(name, value)| format!("{prefix}{name}:{value}{line_end}")).concat()
+    }
+}
+
 /// Returns the number of slots in which `cell` may have counted a permit.
 pub(super) fn slots_in_use(cell: GateRef) -> u32 {
     match cell.shared_slots() {

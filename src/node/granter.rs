@@ -217,7 +217,8 @@ impl Granter {
     /// `nonce` comes from the holder: from [`super::Gate::next_nonce`] or its last heartbeat reply.
     /// The lease starts when the nonce was issued, so even if the grant is delayed in transit, the
     /// holder's lease expires before the one recorded in the ledger. Pass `None` if the holder
-    /// keeps its nonces, and then call this only after the holder's previous reply.
+    /// has a [`super::HeartbeatReceiver`]. Then call this only after the holder's previous reply,
+    /// and send the epoch minus 1 as the version.
     ///
     /// # Errors
     /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotFound`] if the lease was

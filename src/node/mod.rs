@@ -88,7 +88,7 @@ pub use delivery::{EventListener, in_callback, set_in_callback};
 #[cfg(feature = "cluster")]
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
-pub use gate::{Gate, PendingGrant};
+pub use gate::{Gate, HeartbeatReceiver, PendingGrant};
 pub use granter::{Granter, IssuedLease, LeaseGrant};
 pub use once::JobTick;
 pub use options::{

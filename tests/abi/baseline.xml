@@ -7,6 +7,7 @@
     <elf-symbol name='abi_tenure_borrow_precommit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_borrow_written' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_config_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_connect_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_campaign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -27,6 +28,9 @@
     <elf-symbol name='abi_tenure_gate_grace' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_hold' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_info' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_mode_name' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_gate_mode_parse' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_next_nonce' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_observe' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_gate_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -47,6 +51,10 @@
     <elf-symbol name='abi_tenure_granter_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_term' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_watch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_heartbeat_receiver_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_heartbeat_receiver_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_heartbeat_receiver_receive' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_heartbeat_receiver_receive_unnamed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_set' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_warn' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -163,6 +171,7 @@
     <elf-symbol name='abi_type_tenure_granter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_change' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_heartbeat_receiver' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat_reply' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_issued_lease' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -428,6 +437,11 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='256'>
         <var-decl name='reserved' type-id='85c64d26' visibility='default'/>
+      </data-member>
+    </class-decl>
+    <class-decl name='tenure_heartbeat_receiver' size-in-bits='64' is-struct='yes' visibility='default' id='b10dd7db'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_heartbeat_reply' size-in-bits='256' is-struct='yes' visibility='default' id='3c832e82'>
@@ -1095,6 +1109,7 @@
     <typedef-decl name='tenure_group_change' type-id='47e1debf' id='81a9b51c'/>
     <typedef-decl name='tenure_groups_fn' type-id='76034d00' id='12cf2a15'/>
     <typedef-decl name='tenure_heartbeat' type-id='ff5c85b5' id='e4aed968'/>
+    <typedef-decl name='tenure_heartbeat_receiver' type-id='b10dd7db' id='c3cc1160'/>
     <typedef-decl name='tenure_heartbeat_reply' type-id='3c832e82' id='aec891b7'/>
     <typedef-decl name='tenure_holder' type-id='1803de71' id='028d9246'/>
     <typedef-decl name='tenure_issued_lease' type-id='10565387' id='ae42c15c'/>
@@ -1262,6 +1277,8 @@
     <pointer-type-def type-id='06f71629' size-in-bits='64' id='54cd204b'/>
     <pointer-type-def type-id='81a9b51c' size-in-bits='64' id='002f2157'/>
     <pointer-type-def type-id='e4aed968' size-in-bits='64' id='ff7be975'/>
+    <pointer-type-def type-id='b10dd7db' size-in-bits='64' id='16da83fb'/>
+    <pointer-type-def type-id='c3cc1160' size-in-bits='64' id='16da83fc'/>
     <pointer-type-def type-id='3c832e82' size-in-bits='64' id='c36dc4d0'/>
     <pointer-type-def type-id='aec891b7' size-in-bits='64' id='c36dc4d1'/>
     <pointer-type-def type-id='1803de71' size-in-bits='64' id='ba945b99'/>
@@ -1315,6 +1332,8 @@
     <pointer-type-def type-id='08cbd8ee' size-in-bits='64' id='5ccd3fb8'/>
     <pointer-type-def type-id='6f094ecc' size-in-bits='64' id='4d4a804e'/>
     <pointer-type-def type-id='b2a21c09' size-in-bits='64' id='7c589265'/>
+    <pointer-type-def type-id='bd7e594f' size-in-bits='64' id='3e9df18b'/>
+    <pointer-type-def type-id='922ed90c' size-in-bits='64' id='3695558e'/>
     <pointer-type-def type-id='c212963b' size-in-bits='64' id='0c6ce117'/>
     <pointer-type-def type-id='324ec938' size-in-bits='64' id='e642636a'/>
     <pointer-type-def type-id='23780bc0' size-in-bits='64' id='49774fd2'/>
@@ -1326,6 +1345,8 @@
     <pointer-type-def type-id='226baca1' size-in-bits='64' id='d8576435'/>
     <pointer-type-def type-id='f4cb5294' size-in-bits='64' id='e6fcec26'/>
     <pointer-type-def type-id='e526b941' size-in-bits='64' id='5c10527d'/>
+    <pointer-type-def type-id='019cb72a' size-in-bits='64' id='d99afd6c'/>
+    <pointer-type-def type-id='002bddd5' size-in-bits='64' id='2cc63a89'/>
     <pointer-type-def type-id='95016f59' size-in-bits='64' id='07a327ad'/>
     <pointer-type-def type-id='2432af05' size-in-bits='64' id='1c6fd4e1'/>
     <pointer-type-def type-id='e8c86154' size-in-bits='64' id='ac274dfe'/>
@@ -1369,6 +1390,8 @@
     <pointer-type-def type-id='c1af62f6' size-in-bits='64' id='ba228740'/>
     <pointer-type-def type-id='74a0a884' size-in-bits='64' id='10116a76'/>
     <pointer-type-def type-id='7e87dafe' size-in-bits='64' id='fa5c5ad0'/>
+    <pointer-type-def type-id='d4858194' size-in-bits='64' id='b7a9c3b6'/>
+    <pointer-type-def type-id='d63fb251' size-in-bits='64' id='d15aac45'/>
     <pointer-type-def type-id='bcb61765' size-in-bits='64' id='47c54201'/>
     <pointer-type-def type-id='e7e05dc5' size-in-bits='64' id='2155a301'/>
     <pointer-type-def type-id='5a04f78f' size-in-bits='64' id='ae4c1f8b'/>
@@ -1417,6 +1440,7 @@
     <pointer-type-def type-id='9c313c2d' size-in-bits='64' id='5d6479ae'/>
     <pointer-type-def type-id='61fd5d0d' size-in-bits='64' id='db1706b1'/>
     <pointer-type-def type-id='0a08e821' size-in-bits='64' id='2e10c40d'/>
+    <pointer-type-def type-id='2a111350' size-in-bits='64' id='f615a94a'/>
     <pointer-type-def type-id='066dfb30' size-in-bits='64' id='fcd39a12'/>
     <pointer-type-def type-id='75880edc' size-in-bits='64' id='23abf5be'/>
     <pointer-type-def type-id='f525c9d6' size-in-bits='64' id='9d376300'/>
@@ -1470,6 +1494,7 @@
     <var-decl name='abi_tenure_borrow_leave' type-id='54e55271' mangled-name='abi_tenure_borrow_leave' visibility='default' elf-symbol-id='abi_tenure_borrow_leave'/>
     <var-decl name='abi_tenure_borrow_storage_failed' type-id='54e55271' mangled-name='abi_tenure_borrow_storage_failed' visibility='default' elf-symbol-id='abi_tenure_borrow_storage_failed'/>
     <var-decl name='abi_tenure_reason_name' type-id='36b5e028' mangled-name='abi_tenure_reason_name' visibility='default' elf-symbol-id='abi_tenure_reason_name'/>
+    <var-decl name='abi_tenure_config_read' type-id='b7a9c3b6' mangled-name='abi_tenure_config_read' visibility='default' elf-symbol-id='abi_tenure_config_read'/>
     <var-decl name='abi_tenure_node_open_abi' type-id='174c4d2d' mangled-name='abi_tenure_node_open_abi' visibility='default' elf-symbol-id='abi_tenure_node_open_abi'/>
     <var-decl name='abi_tenure_connect_abi' type-id='962a0596' mangled-name='abi_tenure_connect_abi' visibility='default' elf-symbol-id='abi_tenure_connect_abi'/>
     <var-decl name='abi_tenure_node_wait_ready' type-id='eab9a287' mangled-name='abi_tenure_node_wait_ready' visibility='default' elf-symbol-id='abi_tenure_node_wait_ready'/>
@@ -1518,6 +1543,8 @@
     <var-decl name='abi_tenure_gate_open' type-id='93de0236' mangled-name='abi_tenure_gate_open' visibility='default' elf-symbol-id='abi_tenure_gate_open'/>
     <var-decl name='abi_tenure_gate_ref_of' type-id='ff8edad4' mangled-name='abi_tenure_gate_ref_of' visibility='default' elf-symbol-id='abi_tenure_gate_ref_of'/>
     <var-decl name='abi_tenure_gate_set_mode' type-id='7c589265' mangled-name='abi_tenure_gate_set_mode' visibility='default' elf-symbol-id='abi_tenure_gate_set_mode'/>
+    <var-decl name='abi_tenure_gate_mode_name' type-id='36b5e028' mangled-name='abi_tenure_gate_mode_name' visibility='default' elf-symbol-id='abi_tenure_gate_mode_name'/>
+    <var-decl name='abi_tenure_gate_mode_parse' type-id='d15aac45' mangled-name='abi_tenure_gate_mode_parse' visibility='default' elf-symbol-id='abi_tenure_gate_mode_parse'/>
     <var-decl name='abi_tenure_gate_wait' type-id='b3d4480b' mangled-name='abi_tenure_gate_wait' visibility='default' elf-symbol-id='abi_tenure_gate_wait'/>
     <var-decl name='abi_tenure_gate_heartbeat' type-id='9c61cf98' mangled-name='abi_tenure_gate_heartbeat' visibility='default' elf-symbol-id='abi_tenure_gate_heartbeat'/>
     <var-decl name='abi_tenure_gate_ping_watchdog' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_ping_watchdog' visibility='default' elf-symbol-id='abi_tenure_gate_ping_watchdog'/>
@@ -1530,8 +1557,13 @@
     <var-decl name='abi_tenure_gate_grace' type-id='49774fd2' mangled-name='abi_tenure_gate_grace' visibility='default' elf-symbol-id='abi_tenure_gate_grace'/>
     <var-decl name='abi_tenure_gate_resign' type-id='0c6ce117' mangled-name='abi_tenure_gate_resign' visibility='default' elf-symbol-id='abi_tenure_gate_resign'/>
     <var-decl name='abi_tenure_gate_status_of' type-id='4d4a804e' mangled-name='abi_tenure_gate_status_of' visibility='default' elf-symbol-id='abi_tenure_gate_status_of'/>
+    <var-decl name='abi_tenure_gate_info' type-id='3695558e' mangled-name='abi_tenure_gate_info' visibility='default' elf-symbol-id='abi_tenure_gate_info'/>
     <var-decl name='abi_tenure_gate_close' type-id='5ccd3fb8' mangled-name='abi_tenure_gate_close' visibility='default' elf-symbol-id='abi_tenure_gate_close'/>
     <var-decl name='abi_tenure_gate_free' type-id='db1706b1' mangled-name='abi_tenure_gate_free' visibility='default' elf-symbol-id='abi_tenure_gate_free'/>
+    <var-decl name='abi_tenure_heartbeat_receiver_open' type-id='3e9df18b' mangled-name='abi_tenure_heartbeat_receiver_open' visibility='default' elf-symbol-id='abi_tenure_heartbeat_receiver_open'/>
+    <var-decl name='abi_tenure_heartbeat_receiver_receive' type-id='d99afd6c' mangled-name='abi_tenure_heartbeat_receiver_receive' visibility='default' elf-symbol-id='abi_tenure_heartbeat_receiver_receive'/>
+    <var-decl name='abi_tenure_heartbeat_receiver_receive_unnamed' type-id='2cc63a89' mangled-name='abi_tenure_heartbeat_receiver_receive_unnamed' visibility='default' elf-symbol-id='abi_tenure_heartbeat_receiver_receive_unnamed'/>
+    <var-decl name='abi_tenure_heartbeat_receiver_free' type-id='f615a94a' mangled-name='abi_tenure_heartbeat_receiver_free' visibility='default' elf-symbol-id='abi_tenure_heartbeat_receiver_free'/>
     <var-decl name='abi_tenure_epoch_admit' type-id='47c54201' mangled-name='abi_tenure_epoch_admit' visibility='default' elf-symbol-id='abi_tenure_epoch_admit'/>
     <var-decl name='abi_tenure_epoch_read' type-id='2155a301' mangled-name='abi_tenure_epoch_read' visibility='default' elf-symbol-id='abi_tenure_epoch_read'/>
     <var-decl name='abi_tenure_granter_open' type-id='34100c35' mangled-name='abi_tenure_granter_open' visibility='default' elf-symbol-id='abi_tenure_granter_open'/>
@@ -1605,6 +1637,7 @@
     <var-decl name='abi_type_tenure_heartbeat' type-id='ff7be975' mangled-name='abi_type_tenure_heartbeat' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat'/>
     <var-decl name='abi_type_tenure_heartbeat_reply' type-id='c36dc4d1' mangled-name='abi_type_tenure_heartbeat_reply' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat_reply'/>
     <var-decl name='abi_type_tenure_gate_status' type-id='129103c8' mangled-name='abi_type_tenure_gate_status' visibility='default' elf-symbol-id='abi_type_tenure_gate_status'/>
+    <var-decl name='abi_type_tenure_heartbeat_receiver' type-id='16da83fc' mangled-name='abi_type_tenure_heartbeat_receiver' visibility='default' elf-symbol-id='abi_type_tenure_heartbeat_receiver'/>
     <var-decl name='abi_type_tenure_epoch_record' type-id='b3ab2827' mangled-name='abi_type_tenure_epoch_record' visibility='default' elf-symbol-id='abi_type_tenure_epoch_record'/>
     <var-decl name='abi_type_tenure_granter' type-id='54cd204b' mangled-name='abi_type_tenure_granter' visibility='default' elf-symbol-id='abi_type_tenure_granter'/>
     <var-decl name='abi_type_tenure_lease_grant' type-id='84dbad09' mangled-name='abi_type_tenure_lease_grant' visibility='default' elf-symbol-id='abi_type_tenure_lease_grant'/>
@@ -1655,6 +1688,19 @@
       <parameter type-id='171fbad0'/>
       <return type-id='dd732755'/>
     </function-type>
+    <function-type size-in-bits='64' id='d4858194'>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='d63fb251'>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='4aafb922'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='6870396a'>
       <parameter type-id='0b2315ea'/>
       <parameter type-id='45eeb267'/>
@@ -1671,6 +1717,22 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='b3ab2826'/>
       <parameter type-id='d8e6b335'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='922ed90c'>
+      <parameter type-id='9ffbfe38'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='bd7e594f'>
+      <parameter type-id='9ffbfe38'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='16da83fb'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -1779,6 +1841,21 @@
       <parameter type-id='16dce39c'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='d8e6b335'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='019cb72a'>
+      <parameter type-id='b10dd7db'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='002bddd5'>
+      <parameter type-id='b10dd7db'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -2442,6 +2519,10 @@
     </function-type>
     <function-type size-in-bits='64' id='0a08e821'>
       <parameter type-id='16dce39c'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='2a111350'>
+      <parameter type-id='b10dd7db'/>
       <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='066dfb30'>

@@ -849,6 +849,49 @@ static void gates(void) {
         strcmp(tenure_reason_name(0), "none") == 0);
 }
 
+static void receivers(void) {
+  tenure_heartbeat_receiver receiver, freed;
+  OK(tenure_heartbeat_receiver_open(gate, NO_BYTES, &freed, err));
+  tenure_heartbeat_receiver_free(freed);
+  tenure_heartbeat_receiver_free(freed);
+  OK(tenure_heartbeat_receiver_open(gate, NO_BYTES, &receiver, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_heartbeat_receiver_open(g, key, &freed, err));
+  BAD_TEXT(tenure_heartbeat_receiver_open(gate, t, &freed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_heartbeat_receiver_open(gate, text(""), &freed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_heartbeat_receiver_open(gate, key, NULL, err));
+  BAD_HANDLE(tenure_heartbeat_receiver, r, receiver, freed.id,
+             tenure_heartbeat_receiver_receive(r, key, 1, 1000, err));
+  BAD_HANDLE(tenure_heartbeat_receiver, r, receiver, freed.id,
+             tenure_heartbeat_receiver_receive_unnamed(r, 1, 1000, err));
+  BAD_TEXT(tenure_heartbeat_receiver_receive(receiver, t, 1, 1000, err));
+  /* A name that is missing by mistake must not make the heartbeat a grant. */
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_heartbeat_receiver_receive(receiver, NO_BYTES, 1, 1000, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_heartbeat_receiver_receive_unnamed(receiver, UINT64_MAX, 1000, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_heartbeat_receiver_receive_unnamed(receiver, 1, UINT64_MAX, err));
+  tenure_heartbeat_receiver_free(receiver);
+}
+
+static void texts(void) {
+  int32_t mode;
+  BAD_TEXT(tenure_gate_mode_parse(t, &mode, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_mode_parse(text("off"), &mode, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_mode_parse(text("disabled"), NULL, err));
+  CHECK(strcmp(tenure_gate_mode_name(3), "unknown") == 0);
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_info(g, key, key, &o.text, NULL, err));
+  BAD_TEXT(tenure_gate_info(gate, t, key, &o.text, NULL, err));
+  BAD_TEXT(tenure_gate_info(gate, key, t, &o.text, NULL, err));
+  BAD_OUTPUT(b, n, tenure_gate_info(gate, key, key, b, n, err));
+  BAD_TEXT(tenure_config_read(t, &o.text, NULL, err));
+  BAD_OUTPUT(b, n, tenure_config_read(text("/dev/null"), b, n, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_config_read(empty, &o.text, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_config_read(text("/dev/zero"), &o.text, NULL, err));
+  REJECTED(TENURE_ERR_IO, tenure_config_read(text("/"), &o.text, NULL, err));
+}
+
 static void miscellaneous(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_warn(text("\xff"), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_set(6, NULL, NULL, err));
@@ -925,6 +968,8 @@ int main(void) {
   nodes();
   sessions();
   gates();
+  receivers();
+  texts();
   miscellaneous();
 
   tenure_gate_free(gate);

@@ -68,13 +68,40 @@ static void heartbeats(tenure_node node) {
   const tenure_gate_status state = *status_of(gate);
   CHECK(strstr(state.json.ptr, "\"name\":\"pushed\"") && strstr(state.json.ptr, "\"uncertain\""));
   CHECK(state.phase == TENURE_GATE_PHASE_CLOSED && state.mode == TENURE_GATE_MODE_BLOCK_WRITE &&
-        state.reason == TENURE_REASON_NEVER_GRANTED);
+        state.reason == TENURE_REASON_RESET);
   CHECK(state.epoch_seen == 8 && state.grants == 1 && state.remaining_ms == 0 && state.passed != 0);
   OK(tenure_gate_close(gate, err));
   OK(tenure_gate_close(gate, err));
   tenure_gate_free(gate);
   /* The reference outlives its gate and then reports "closed". */
   CHECK(tenure_gate_enter(ref, &p) == TENURE_REASON_CLOSED);
+}
+
+static void receiver(tenure_node node) {
+  tenure_gate gate;
+  tenure_heartbeat_receiver r;
+  static char* info;
+  int32_t mode;
+  OK(tenure_gate_open(node, text("received"), NULL, &gate, err));
+  OK(tenure_heartbeat_receiver_open(gate, NO_BYTES, &r, err));
+  CHECK_STATUS(TENURE_ERR_DENIED,
+               tenure_heartbeat_receiver_receive(r, text("gates"), 0, 300000, err));
+  OK(tenure_heartbeat_receiver_receive(r, text("gates"), 0, 300000, err));
+  CHECK(status_of(gate)->epoch == 1);
+  OK(tenure_heartbeat_receiver_receive_unnamed(r, 1, 300000, err));
+  CHECK_STATUS(TENURE_ERR_DENIED, tenure_heartbeat_receiver_receive(r, text("b"), 2, 300000, err));
+
+  OK(tenure_gate_mode_parse(text("log-only"), &mode, err));
+  CHECK(mode == TENURE_GATE_MODE_LOG_ONLY && strcmp(tenure_gate_mode_name(mode), "log-only") == 0);
+  OK(tenure_gate_set_mode(gate, mode, err));
+  OK(tenure_gate_info(gate, NO_BYTES, text(" "), fresh(&info), NULL, err));
+  CHECK(strcmp(info,
+               "mode:log-only phase:closed reason:superseded epoch:2 epoch_seen:3 remaining_ms:0 "
+               "grants:2 renewals:0 losses:1 in_flight:0 rejected:0 passed:0 uncertain:0 ") == 0);
+  /* A connection may outlive the gate. */
+  tenure_gate_free(gate);
+  CHECK_STATUS(TENURE_ERR_CLOSED, tenure_heartbeat_receiver_receive_unnamed(r, 3, 300000, err));
+  tenure_heartbeat_receiver_free(r);
 }
 
 static void held_lease(tenure_node node) {
@@ -184,6 +211,7 @@ int main(int argc, char** argv) {
   if (argc > 1) data_root = argv[1];
   tenure_node node = open_node("node_id", "gates", NULL);
   heartbeats(node);
+  receiver(node);
   held_lease(node);
   standby(node);
   closed_while_campaigning();

@@ -31,6 +31,8 @@ static void on_peer(void* user, const tenure_peer_change* c) {
   __atomic_fetch_add((int*)user, 1, __ATOMIC_SEQ_CST);
 }
 
+static tenure_heartbeat_receiver receiver;
+
 static void set_up(void) {
   uint64_t nonce;
   tenure_heartbeat h = TENURE_HEARTBEAT_INIT;
@@ -40,6 +42,7 @@ static void set_up(void) {
   OK(tenure_statements_open(node, &statements, err));
   OK(tenure_gate_open(node, text("g"), NULL, &gate, err));
   OK(tenure_gate_ref_of(gate, &ref, err));
+  OK(tenure_heartbeat_receiver_open(gate, text("a"), &receiver, err));
   OK(tenure_gate_next_nonce(gate, &nonce, err));
   h.epoch = 1, h.ttl_ms = 60000, h.nonce = nonce;
   OK(tenure_gate_heartbeat(gate, &h, &r, err));
@@ -48,6 +51,7 @@ static void set_up(void) {
 
 static void tear_down(void) {
   tenure_statements_free(statements);
+  tenure_heartbeat_receiver_free(receiver);
   tenure_gate_free(gate);
   CHECK(tenure_node_close(node, TENURE_FOREVER, NULL) == TENURE_OK);
   tenure_node_free(node);
@@ -103,6 +107,8 @@ int main(void) {
   OK(tenure_log_set(TENURE_LOG_LEVEL_ERROR, on_line, NULL, err));
   PANICS(tenure_log_warn(text("w"), err));
   PANICS(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
+  PANICS(tenure_config_read(key, fresh(&buf), NULL, err));
+  PANICS(tenure_gate_mode_parse(key, &reason, err));
   PANICS(tenure_node_open(NULL, &n, err));
   PANICS(tenure_node_open_with_service(NULL, NULL, &n, err));
   PANICS(tenure_connect(text("127.0.0.1:1"), NULL, &n, err));
@@ -173,6 +179,10 @@ int main(void) {
   POISONS(tenure_gate_heartbeat(gate, &h, &r, err));
   POISONS(tenure_gate_next_nonce(gate, &number, err));
   POISONS(tenure_gate_observe(gate, 1, text("b"), err));
+  POISONS(tenure_heartbeat_receiver_open(gate, key, NULL, err));
+  POISONS(tenure_heartbeat_receiver_receive(receiver, key, 1, 1000, err));
+  POISONS(tenure_heartbeat_receiver_receive_unnamed(receiver, 1, 1000, err));
+  POISONS(tenure_gate_info(gate, key, key, fresh(&buf), NULL, err));
   POISONS(tenure_gate_reset(gate, err));
   POISONS(tenure_gate_ping_watchdog(gate, err));
   POISONS(tenure_node_ping_watchdog(node, err));
@@ -206,6 +216,8 @@ int main(void) {
   tenure_test_inject(1, 0);
   CHECK(tenure_version_number() == 0);
   tenure_test_inject(1, 0);
+  CHECK(strcmp(tenure_gate_mode_name(0), "unknown") == 0);
+  tenure_test_inject(1, 0);
   CHECK(tenure_shared_gate_size(1) == 0);
   tenure_test_inject(1, 0);
   CHECK(tenure_shared_gate_init(NULL, 1, NULL) == TENURE_ERR_PANIC);
@@ -219,6 +231,8 @@ int main(void) {
   tenure_test_inject(1, 0);
   tenure_session_release_later(session, key, 1);
   CHECK(tenure_gate_check(ref, NULL) == TENURE_REASON_POISONED);
+  tenure_test_inject(1, 0);
+  tenure_heartbeat_receiver_free(receiver);
   tenure_test_inject(1, 0);
   tenure_gate_free(gate);
   tenure_test_inject(1, 0);

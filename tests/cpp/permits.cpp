@@ -238,15 +238,10 @@ static void drain_waits_for_the_borrow_of_a_cancelled_request(Gate& gate) {
   CHECK(gate.drain(kLimit));
 }
 
-// "Under a controller" in examples/kvgate/kvrocks.md.
 static void controller_sends_its_version_without_a_nonce(Node& node) {
   Gate gate = node.gate("controlled").value();
-  std::optional<uint64_t> kept;
-  const auto receive = [&](uint64_t version) {
-    const bool is_accepted = gate.heartbeat({version + 1, 5min, kept}).has_value();
-    kept = gate.next_nonce().value();
-    return is_accepted;
-  };
+  tenure::HeartbeatReceiver receiver = gate.heartbeat_receiver().value();
+  const auto receive = [&](uint64_t version) { return bool(receiver.receive("a", version, 5min)); };
   CHECK(!receive(0) && receive(0));
   Permit in_flight = command(gate);
   CHECK(receive(1));

@@ -8,6 +8,7 @@
 #include <cstdio>
 #include <map>
 #include <mutex>
+#include <fstream>
 #include <sstream>
 #include <thread>
 #include <type_traits>
@@ -66,6 +67,45 @@ static void settings() {
   output << tenure::Node::open({{"nonsense", "x"}}).error();
   CHECK(output.str().rfind("TENURE_ERR_UNKNOWN_OPTION: ", 0) == 0 &&
         output.str().find("nonsense") != std::string::npos);
+}
+
+static void settings_file(const std::string& directory) {
+  const std::string path = directory + "/tenure.conf";
+  CHECK(tenure::read_config(path).error().os_errno() == ENOENT);
+  std::ofstream(path) << "# A comment.\nnode_id = a\n";
+  CHECK(must(must(tenure::Node::open({}, must(tenure::read_config(path)))).node_id()) == "a");
+  std::ofstream(path, std::ios::app) << "nonsense = 1\n";
+  const tenure::Error error = tenure::read_config(path).error();
+  CHECK(error.status() == tenure::Status::UnknownOption &&
+        error.message().rfind(path + ", line 3: ", 0) == 0);
+}
+
+static void gated_writes() {
+  using tenure::Status;
+  auto node = must(tenure::Node::open({{"node_id", "a"}, {"gate.refresh_window_ms", "10000"}}));
+  auto gate = must(node.gate("g"));
+  int runs = 0;
+  const auto count = [&] { return ++runs; };
+  CHECK(gate.write(count).error().status() == Status::Denied && runs == 0);
+
+  auto receiver = must(gate.heartbeat_receiver());
+  CHECK(!receiver.receive("a", 0, 300s) && receiver.receive_unnamed(0, 300s));
+  CHECK(must(gate.write(count)) == 1 && gate.write([] {}));
+  const auto epoch = [](tenure::Permit& permit) {
+    return std::make_unique<uint64_t>(permit.epoch());
+  };
+  CHECK(*must(gate.write(epoch)) == 1);
+  const auto late = gate.write([&] { return gate.reset().has_value(); });
+  CHECK(late.error().status() == Status::Uncertain && late.error().maybe_applied());
+  CHECK(gate.write(count).error().message() == "the gate is closed: reset");
+
+  for (const std::string name : {"log-only", "disabled", "block-write"}) {
+    CHECK(gate.set_mode(name) && tenure::to_string(must(gate.status()).mode) == name);
+    CHECK(must(gate.info()).rfind("lease_mode:" + name + "\r\nlease_phase:closed\r\n", 0) == 0);
+  }
+  CHECK(gate.set_mode("off").error().status() == Status::InvalidArgument);
+  must(gate.close());
+  CHECK(gate.write(count).error().status() == Status::Closed && runs == 1);
 }
 
 static void locks() {
@@ -498,12 +538,14 @@ int main(int argc, char** argv) {
   granters();
   durations();
   settings();
+  settings_file(argv[1]);
   locks();
   results();
   asynchronous();
   events();
   watches();
   gates();
+  gated_writes();
   gate_events();
   standalone_gate();
   log();

@@ -4,11 +4,12 @@
 //! (tenure_gate_hold()) or from the heartbeats of a controller, which is your own service that
 //! chooses the primary. A heartbeat echoes a nonce that the gate issued, and the lease TTL counts
 //! from the time at which the nonce was issued. A delay in delivering a heartbeat therefore cannot
-//! make the lease last longer.
+//! make the lease last longer. If the controller sends no nonce, use a #tenure_heartbeat_receiver.
 //!
 //! A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
 //! tenure_gate_close() shuts a gate down permanently.
 
+use std::ffi::c_char;
 use std::time::Duration;
 
 use tenure::base::clock::NS_PER_MS;
@@ -22,10 +23,10 @@ use crate::args::{
 };
 use crate::base::{tenure_bytes, tenure_pair};
 use crate::error::ErrorOut;
-use crate::guard::{guard_blocking, guard_clone, guard_on, guard_or};
-use crate::log::check_may_block;
+use crate::guard::{guard, guard_blocking, guard_clone, guard_on, guard_or};
+use crate::log::{check_may_block, install_panic_hook};
 use crate::node::{NodeObject, apply_settings, tenure_node};
-use crate::owned::{Arena, OwnedOut, json};
+use crate::owned::{Arena, OwnedOut, TextOut, json};
 use crate::permit_args::GateArg;
 use crate::reason::phase_to_c;
 use crate::session::key_from_c;
@@ -42,7 +43,7 @@ const HEARTBEAT_REPLY_MIN_SIZE: usize = 32;
 const GATE_OPTS_MIN_SIZE: usize = 24;
 
 /// Maximum length of a name argument. The Rust API enforces a tighter limit.
-const NAME_MAX: usize = 256;
+pub(crate) const NAME_MAX: usize = 256;
 
 #[derive(Clone)]
 pub(crate) struct GateObject(pub(crate) Gate);
@@ -236,9 +237,47 @@ pub unsafe extern "C" fn tenure_gate_ref_of(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_set_mode(gate: tenure_gate, mode: i32, err: ErrorOut) -> i32 {
     guard_on(gate.id, err, |g: &GateObject| {
-        let modes = [GateMode::Block, GateMode::LogOnly, GateMode::Disabled];
-        let found = modes.into_iter().find(|known| mode_to_c(*known) as i32 == mode);
-        g.0.set_mode(found.ok_or_else(|| out_of_range("mode", mode.into()))?)
+        g.0.set_mode(mode_from_c(mode).ok_or_else(|| out_of_range("mode", mode.into()))?)
+    })
+}
+
+/// Returns the name of a mode: "block-write", "log-only" or "disabled".
+///
+/// @param mode A #tenure_gate_mode.
+/// @return A static string, which is "unknown" for any other value.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_gate_mode_name(mode: i32) -> *const c_char {
+    let name = guard_or(c"unknown", || match mode_from_c(mode) {
+        Some(GateMode::Block) => c"block-write",
+        Some(GateMode::LogOnly) => c"log-only",
+        Some(GateMode::Disabled) => c"disabled",
+        None => c"unknown",
+    });
+    name.as_ptr()
+}
+
+/// Parses the name of a mode, as tenure_gate_mode_name() returns it.
+///
+/// @param name The name.
+/// @param out_mode Receives a #tenure_gate_mode.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK, or #TENURE_ERR_INVALID_ARGUMENT with the valid names in the message.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_mode_parse(
+    name: tenure_bytes,
+    out_mode: *mut i32,
+    err: ErrorOut,
+) -> i32 {
+    guard(err, || {
+        install_panic_hook();
+        let out = OutParameter::required(out_mode, "out_mode")?;
+        // SAFETY: guaranteed by the caller.
+        let mode = unsafe { text(name, "name", NAME_MAX)? }.parse()?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(mode_to_c(mode) as i32) };
+        Ok(())
     })
 }
 
@@ -267,7 +306,9 @@ pub unsafe extern "C" fn tenure_gate_wait(
     })
 }
 
-/// Applies a controller's heartbeat. Threads that write through the gate cannot delay this call.
+/// Applies a heartbeat in which the controller echoes a nonce. Threads that write through the gate
+/// cannot delay this call. Never take the nonce on arrival: if the controller sends none, use a
+/// #tenure_heartbeat_receiver.
 ///
 /// @param gate Gate handle.
 /// @param heartbeat The heartbeat.
@@ -563,6 +604,38 @@ pub unsafe extern "C" fn tenure_gate_status_of(
     })
 }
 
+/// Prints the gate's state as `name:value` fields, for the `INFO` command of a Redis-like server.
+/// The fields are `mode`, `phase`, `reason`, `epoch`, `epoch_seen`, `remaining_ms`, `grants`,
+/// `renewals`, `losses`, `in_flight`, `rejected`, `passed` and `uncertain`, as in
+/// #tenure_gate_status. Later releases may add fields.
+///
+/// @param gate Gate handle.
+/// @param prefix Precedes each field, such as "lease_". At most 256 bytes.
+/// @param line_end Follows each field, such as CR LF. At most 256 bytes.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_info(
+    gate: tenure_gate,
+    prefix: tenure_bytes,
+    line_end: tenure_bytes,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: ErrorOut,
+) -> i32 {
+    guard_on(gate.id, err, |g: &GateObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        let (prefix, line_end) =
+            unsafe { (text(prefix, "prefix", NAME_MAX)?, text(line_end, "line_end", NAME_MAX)?) };
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(g.0.status().info(prefix, line_end).as_bytes()) }
+    })
+}
+
 /// Shuts down the gate without waiting: it never admits a write again. In-flight writes finish as
 /// uncertain. The lease is released when the last of those writes finishes, unless it expires
 /// first. Idempotent.
@@ -605,6 +678,11 @@ unsafe fn gate_settings(opts: *const tenure_gate_opts) -> Result<Config> {
         apply_settings(&mut config, settings)?;
     }
     Ok(config)
+}
+
+fn mode_from_c(mode: i32) -> Option<GateMode> {
+    let modes = [GateMode::Block, GateMode::LogOnly, GateMode::Disabled];
+    modes.into_iter().find(|known| mode_to_c(*known) as i32 == mode)
 }
 
 fn mode_to_c(mode: GateMode) -> tenure_gate_mode {

@@ -39,6 +39,7 @@ mod hazard;
 #[cfg(all(test, feature = "cluster"))]
 #[allow(clippy::unwrap_used)]
 mod header_numbers;
+mod heartbeat_receiver;
 mod holders;
 mod host_slot;
 mod inject;

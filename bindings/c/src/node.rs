@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 use std::ffi::c_char;
+use std::fs::File;
+use std::io::Read;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -25,6 +27,10 @@ use crate::{log, table};
 const NODE_OPTS_MIN_SIZE: usize = 40;
 
 const ADDRESSES_MAX: usize = 1 << 16;
+
+const CONFIG_MAX: usize = 1 << 20;
+
+const PATH_MAX: usize = 4096;
 
 #[derive(Clone)]
 pub(crate) struct NodeObject {
@@ -92,6 +98,7 @@ pub struct tenure_node_opts {
     /// Must be 0.
     pub reserved0: u32,
     /// Settings as `name = value` lines, at most 1 MiB. A line that starts with `#` is a comment.
+    /// tenure_config_read() returns those of a file.
     pub config: tenure_bytes,
     /// Settings that are applied in order, after `config`.
     pub settings: *const tenure_pair,
@@ -114,6 +121,49 @@ pub(crate) unsafe fn apply_settings(config: &mut Config, settings: &[tenure_pair
     Ok(())
 }
 
+/// Reads and checks a settings file, and returns its text for the `config` of #tenure_node_opts.
+/// The library reads no environment variable, so the host chooses the file.
+///
+/// @param path Path of the file, in UTF-8.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_IO; #TENURE_ERR_UNKNOWN_OPTION or #TENURE_ERR_INVALID_ARGUMENT, with the
+///   file and the line in the message. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. Waits for the disk. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_config_read(
+    path: tenure_bytes,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: ErrorOut,
+) -> i32 {
+    guard(err, || {
+        log::install_panic_hook();
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(read_config(text(path, "path", PATH_MAX)?)?.as_bytes()) }
+    })
+}
+
+fn read_config(path: &str) -> Result<String> {
+    if path.is_empty() {
+        return Err(Error::invalid("path", "must not be empty"));
+    }
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(CONFIG_MAX as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|error| Error::io(format_args!("cannot read {path}"), &error))?;
+    if bytes.len() > CONFIG_MAX {
+        return Err(Error::invalid(path, "is larger than 1 MiB"));
+    }
+    let lines = String::from_utf8(bytes).map_err(|error| Error::invalid(path, error))?;
+    Config::new()
+        .load(&lines)
+        .map_err(|error| Error::new(error.status(), format!("{path}, {}", error.message())))?;
+    Ok(lines)
+}
+
 /// Performs the checks that precede opening a node, and returns its settings.
 ///
 /// # Safety
@@ -131,7 +181,7 @@ pub(crate) unsafe fn prepare_open(
     unsafe {
         if let Some(opts) = options(opts, "opts", NODE_OPTS_MIN_SIZE)? {
             reserved("opts", &[opts.reserved0.into()])?;
-            config.load(text(opts.config, "opts.config", 1 << 20)?)?;
+            config.load(text(opts.config, "opts.config", CONFIG_MAX)?)?;
             apply_settings(
                 &mut config,
                 array(opts.settings, opts.setting_count, "opts.settings")?,

@@ -498,6 +498,7 @@ pub extern "C" fn tenure_reason_name(reason: i32) -> *const c_char {
         Some(DenialReason::Restored) => c"restored",
         Some(DenialReason::WatchdogExpired) => c"watchdog_expired",
         Some(DenialReason::HeartbeatRejected) => c"heartbeat_rejected",
+        Some(DenialReason::Reset) => c"reset",
     };
     name.as_ptr()
 }

@@ -7,7 +7,7 @@ use tenure::gate::{DenialReason, GatePhase, RouteDenial, Verdict, WriteClass};
 pub enum tenure_reason {
     /// The write is admitted.
     None = 0,
-    /// No lease was granted since the gate was created or reset.
+    /// No lease was granted since the gate was created.
     NeverGranted = 1,
     /// The lease has expired, or too little of it remains for a new write.
     Expired = 2,
@@ -33,6 +33,8 @@ pub enum tenure_reason {
     /// The gate has no lease, and has rejected a heartbeat since it last had one. The error of
     /// tenure_gate_heartbeat() says why.
     HeartbeatRejected = 12,
+    /// No lease was granted since tenure_gate_reset(), or since a replica group reset the gate.
+    Reset = 13,
     /// Only for writes that name a shard: another group owns the shard. Redirect the client.
     Away = 32,
     /// Only for writes that name a shard: writes to the shard are paused for a migration's cutover.
@@ -125,6 +127,7 @@ const _: () = {
     assert!(tenure_reason::Restored as i32 == DenialReason::Restored as i32);
     assert!(tenure_reason::WatchdogExpired as i32 == DenialReason::WatchdogExpired as i32);
     assert!(tenure_reason::HeartbeatRejected as i32 == DenialReason::HeartbeatRejected as i32);
+    assert!(tenure_reason::Reset as i32 == DenialReason::Reset as i32);
     assert!(tenure_reason::Away as i32 == RouteDenial::Away.code());
     assert!(tenure_reason::Frozen as i32 == RouteDenial::Frozen.code());
     assert!(tenure_reason::UnknownShard as i32 == RouteDenial::Unknown.code());

@@ -67,6 +67,11 @@ impl<T: Sync> NodeBound<T> {
         NodeBound { object: ForkSafe::new(object), node: ForkSafe::new(node) }
     }
 
+    /// Pairs another object with the same node.
+    pub fn sibling<U: Sync>(&self, object: U) -> NodeBound<U> {
+        NodeBound::new(object, self.node.clone())
+    }
+
     /// Calls `f` with the GIL released.
     pub fn call<R: Send>(
         &self,

@@ -117,6 +117,16 @@ impl Gate {
         Ok((reply.epoch, Duration::from_nanos(reply.remaining_ns).as_secs_f64(), reply.next_nonce))
     }
 
+    /// Returns the receiver for a new connection.
+    fn heartbeat_receiver(
+        &self,
+        py: Python<'_>,
+        name: Option<&str>,
+    ) -> PyResult<HeartbeatReceiver> {
+        let receiver = self.0.call(py, |g| g.heartbeat_receiver(name))?;
+        Ok(HeartbeatReceiver(self.0.sibling(receiver)))
+    }
+
     /// Returns a nonce for the controller's next heartbeat. That heartbeat's TTL counts from now,
     /// so a delayed heartbeat cannot extend the lease.
     fn next_nonce(&self, py: Python<'_>) -> PyResult<u64> {
@@ -268,6 +278,36 @@ impl Gate {
     /// Shuts the gate down permanently.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.0.call(py, node::Gate::close)
+    }
+}
+
+/// The heartbeat receiver of one connection.
+#[pyclass(frozen, module = "tenure._core")]
+pub struct HeartbeatReceiver(NodeBound<node::HeartbeatReceiver>);
+
+#[pymethods]
+impl HeartbeatReceiver {
+    /// Applies a heartbeat that names the primary.
+    fn receive(
+        &self,
+        py: Python<'_>,
+        primary: &Bound<'_, PyAny>,
+        version: u64,
+        ttl: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let (primary, ttl) = (args::utf8("primary", primary)?, args::duration("ttl", ttl)?);
+        self.0.call(py, |r| r.receive(primary, version, ttl))
+    }
+
+    /// Applies a heartbeat that names no primary.
+    fn receive_unnamed(
+        &self,
+        py: Python<'_>,
+        version: u64,
+        ttl: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let ttl = args::duration("ttl", ttl)?;
+        self.0.call(py, |r| r.receive_unnamed(version, ttl))
     }
 }
 

@@ -57,7 +57,7 @@ mod _core {
     #[pymodule_export]
     use super::fence::{EpochFence, EpochPass, admit_epoch, read_epoch};
     #[pymodule_export]
-    use super::gate::{Gate, Permit, SharedGate, Verdict};
+    use super::gate::{Gate, HeartbeatReceiver, Permit, SharedGate, Verdict};
     #[pymodule_export]
     use super::granter::Granter;
     #[pymodule_export]

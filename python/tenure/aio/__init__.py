@@ -24,7 +24,7 @@ from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import iterate_async
 from tenure._base.typing import Self, Unpack
 from tenure.aio._election import Candidate, Election, Leadership, LocksAndElections
-from tenure.aio._gate import Gate
+from tenure.aio._gate import Gate, HeartbeatReceiver
 from tenure.aio._grant import Grant, Grants, Lost, on_loop
 from tenure.aio._granter import Granter
 from tenure.aio._groups import Groups, GroupWatch, Servers
@@ -75,6 +75,7 @@ __all__ = [
     "GroupPermit",
     "GroupWatch",
     "Groups",
+    "HeartbeatReceiver",
     "LeaderWatch",
     "Leadership",
     "Lock",

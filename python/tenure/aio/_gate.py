@@ -6,6 +6,7 @@ It wraps :mod:`tenure.gate`, which defines the terms permit, epoch, campaign and
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Callable
 from datetime import timedelta
@@ -15,7 +16,9 @@ from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure.aio._threads import to_thread
 from tenure.enums import GateMode, WriteClass
+from tenure.errors import ClosedError, PoisonedError
 from tenure.gate import Gate as _SyncGate
+from tenure.gate import HeartbeatReceiver as _SyncReceiver
 from tenure.gate import Permit, SharedGate
 from tenure.status import GateStatus
 from tenure.types import Duration, HeartbeatReply, Key, Leader, PendingGrant
@@ -37,6 +40,45 @@ async def _wait_in_slices(wait: Callable[..., _T], timeout: Duration | None) -> 
         result = await to_thread(wait, timeout=min(max(deadline - clock(), 0), 0.1))
         if result or clock() >= deadline:
             return result
+
+
+class HeartbeatReceiver(NonCopyable):
+    """Receives the heartbeats of one connection from a controller that sends no nonce.
+
+    A cancelled call counts as a new connection. See :class:`tenure.gate.HeartbeatReceiver`.
+    """
+
+    def __init__(self, gate: _SyncGate, name: str | None, may_block: bool) -> None:
+        self._gate = gate
+        self._name = name
+        self._may_block = may_block
+        self._sync = gate.heartbeat_receiver(name)
+
+    async def receive(self, primary: str, version: int, *, ttl: Duration) -> None:
+        """Applies a heartbeat. See :meth:`tenure.gate.HeartbeatReceiver.receive`."""
+        await self._run(lambda receiver: receiver.receive(primary, version, ttl=ttl))
+
+    async def receive_unnamed(self, version: int, *, ttl: Duration) -> None:
+        """Like :meth:`receive`, for a protocol that names no primary.
+
+        See :meth:`tenure.gate.HeartbeatReceiver.receive_unnamed`.
+        """
+        await self._run(lambda receiver: receiver.receive_unnamed(version, ttl=ttl))
+
+    async def _run(self, call: Callable[[_SyncReceiver], None]) -> None:
+        if not self._may_block:
+            call(self._sync)
+            return
+        try:
+            await to_thread(call, self._sync)
+        except asyncio.CancelledError:
+            # The thread goes on, and could take its nonce after the server has replied.
+            with contextlib.suppress(ClosedError, PoisonedError):
+                self._sync = self._gate.heartbeat_receiver(self._name)
+            raise
+
+    def __repr__(self) -> str:
+        return "<tenure.aio.HeartbeatReceiver>"
 
 
 class Gate(NonCopyable):
@@ -95,6 +137,13 @@ class Gate(NonCopyable):
         See :meth:`tenure.Gate.check_epoch`.
         """
         self._sync.check_epoch(epoch)
+
+    def heartbeat_receiver(self, name: str | None = None) -> HeartbeatReceiver:
+        """Returns the receiver for a new connection of a controller that sends no nonce.
+
+        See :meth:`tenure.Gate.heartbeat_receiver`.
+        """
+        return HeartbeatReceiver(self._sync, name, self._may_block)
 
     async def heartbeat(self, epoch: int, *, ttl: Duration, nonce: int | None) -> HeartbeatReply:
         """Applies a controller's heartbeat, which grants or renews the lease in ``epoch``.

@@ -6,9 +6,14 @@ uses a *granter* to issue leases. :mod:`tenure.granter` defines the other terms.
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
-from tenure.aio._threads import to_thread
+from tenure._locks.heartbeat_loop import HeartbeatLoop
+from tenure.aio._threads import to_thread, wait_for_event
 from tenure.granter import Granter as _SyncGranter
 from tenure.granter import IssuedLease, LeaseGrant
 from tenure.types import Duration, Key
@@ -52,6 +57,27 @@ class Granter(NonCopyable):
         See :meth:`tenure.Granter.heartbeat`.
         """
         return await to_thread(self._sync.heartbeat, key, ttl=ttl, nonce=nonce)
+
+    async def promote_and_renew(
+        self,
+        key: Key,
+        holder: str,
+        send: Callable[[str, int, float], Awaitable[bool] | bool],
+        *,
+        ttl: Duration,
+        stop: asyncio.Event | None = None,
+    ) -> None:
+        """Promotes ``holder`` as soon as that is safe, and renews its lease until it fails.
+
+        ``send`` runs on the event loop, and must also close its connection if it is cancelled. See
+        :meth:`tenure.Granter.promote_and_renew`.
+        """
+        loop = HeartbeatLoop(self._sync._core, key, holder, ttl)
+        stop = asyncio.Event() if stop is None else stop
+        while loop.pause is not None and not await wait_for_event(stop, loop.pause):
+            if (version := await to_thread(loop.record)) is not None:
+                result = send(holder, version, loop.ttl)
+                loop.report(await result if inspect.isawaitable(result) else result)
 
     async def acknowledge(self, key: Key, epoch: int) -> None:
         """Records that the holder has stopped writing in ``epoch``.

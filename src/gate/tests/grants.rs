@@ -157,7 +157,7 @@ fn reset_invalidates_nonces_and_keeps_the_epoch() {
     let nonce = r.nonce();
     r.heartbeat(5, 1_000, Some(nonce)).unwrap();
     r.publisher.reset(&mut r.events).unwrap();
-    assert_eq!(r.denial_reason(), DenialReason::NeverGranted);
+    assert_eq!(r.denial_reason(), DenialReason::Reset);
     assert!(is_rejected(&mut r, 5, Some(nonce), HeartbeatRejection::UnknownNonce));
     let e = r.heartbeat(4, 1_000, None).unwrap_err();
     assert_eq!(
@@ -334,26 +334,6 @@ fn one_lost_heartbeat_is_harmless_at_the_documented_interval() {
             }
         }
         assert!(matches!(r.events()[..], [GateEvent::Granted { .. }]));
-    }
-}
-
-/// The TTL and the timeout of "A controller that sends no nonce" in examples/kvgate/kvrocks.md.
-#[test]
-fn one_lost_heartbeat_is_harmless_if_the_host_keeps_the_nonce() {
-    for is_reply_lost in [false, true] {
-        let mut r = rig(&[]);
-        let mut kept = Some(r.nonce());
-        for beat in 0..12 {
-            if beat != 5 || is_reply_lost {
-                assert_eq!(r.heartbeat(1, 3_000, kept).is_ok(), beat != 6);
-            }
-            // After its timeout, the controller opens a new connection, which has no nonce.
-            kept = (beat != 5).then(|| r.nonce());
-            for _ in 0..30 {
-                r.advance(20);
-                assert_eq!(r.enter().unwrap().finish(), Verdict::Held);
-            }
-        }
     }
 }
 

@@ -36,7 +36,7 @@ fn start_open_lasts_until_the_first_grant() {
     let mut reset = rig(&[("gate.start_open", "true")]);
     reset.publisher.reset(&mut reset.events).unwrap();
     reset.advance(10);
-    assert_eq!(reset.denial_reason(), DenialReason::NeverGranted);
+    assert_eq!(reset.denial_reason(), DenialReason::Reset);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! writes its deadline to the gate's cell. This module supplies the publisher with a lease from one
 //! of two sources:
 //!
-//! - heartbeats from an external controller ([`Gate::heartbeat`]), or
+//! - heartbeats from an external controller ([`Gate::heartbeat`], or `receiver`), or
 //! - a lock that the gate itself *campaigns* for, that is, requests and waits for ([`Gate::hold`],
 //!   implemented in `campaign`).
 
@@ -17,6 +17,7 @@ mod epoch_writer;
 mod grace;
 mod handover;
 mod hold;
+mod receiver;
 mod registry;
 mod state;
 #[cfg(test)]
@@ -25,6 +26,7 @@ mod watchdog;
 
 pub(crate) use self::activation::{gate_of_group, group_of_gate};
 pub use self::handover::PendingGrant;
+pub use self::receiver::HeartbeatReceiver;
 pub(crate) use self::registry::GateRegistry;
 
 use std::sync::Arc;
@@ -41,7 +43,7 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Key, Moment, NodeId, Result, Status, Token};
 use crate::gate::{
     DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus, Heartbeat,
-    HeartbeatRejection, HeartbeatReply, Permit, Publisher, SharedGate, WriteClass,
+    HeartbeatRejection, HeartbeatReply, Permit, Publisher, Renewal, SharedGate, WriteClass,
 };
 
 /// Decides whether this process may acknowledge a write. Thread-safe; clones share the gate.
@@ -226,7 +228,8 @@ impl Gate {
 
     /// Applies a controller's heartbeat. The heartbeat echoes a nonce (see [`Gate::next_nonce`]).
     /// The lease starts at the time that nonce was issued, so a delayed heartbeat cannot lengthen
-    /// the lease. After an error, send the controller a new nonce.
+    /// the lease. After an error, send the controller a new nonce. If the controller sends no
+    /// nonce, use [`Gate::heartbeat_receiver`].
     ///
     /// # Errors
     /// - [`Status::Denied`] if the nonce is missing, unknown or older than the TTL, if the epoch
@@ -236,6 +239,17 @@ impl Gate {
     /// - [`Status::InvalidArgument`] if the TTL is invalid or the epoch increases by too much.
     /// - A storage error if a higher epoch cannot be persisted.
     pub fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<HeartbeatReply> {
+        self.renew(&heartbeat.into(), |publisher, now, events| {
+            publisher.heartbeat(heartbeat, now, &mut self.context.rng(), events)
+        })
+    }
+
+    /// Persists the heartbeat's epoch if it is acceptable and new, and then calls `apply`.
+    fn renew<R>(
+        &self,
+        heartbeat: &Renewal,
+        apply: impl FnOnce(&mut Publisher, Moment, &mut Vec<GateEvent>) -> Result<R>,
+    ) -> Result<R> {
         let (invalidations, needs_store) = self.step(|publisher, now, _| {
             let needs_store =
                 !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now);
@@ -247,14 +261,13 @@ impl Gate {
             GateState::store_epochs(&self.context, [(&*self.state, heartbeat.epoch)])?;
         }
         self.step(|publisher, now, events| {
-            let rng = &mut self.context.rng();
             if self.state.is_watchdog_expired() {
                 Err(publisher.reject_heartbeat(HeartbeatRejection::WatchdogExpired))
             } else if publisher.invalidations() != invalidations {
                 // The gate was reset while the epoch was being stored.
                 Err(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce))
             } else {
-                publisher.heartbeat(heartbeat, now, rng, events)
+                apply(publisher, now, events)
             }
         })
     }

@@ -218,10 +218,9 @@ impl GateState {
         for event in events {
             match event {
                 GateEvent::Granted { .. } => self.lease_lost.store(false, SeqCst),
-                GateEvent::Lost { reason, .. } => self.lease_lost.store(
-                    !matches!(reason, DenialReason::Closed | DenialReason::NeverGranted),
-                    SeqCst,
-                ),
+                GateEvent::Lost { reason, .. } => self
+                    .lease_lost
+                    .store(!matches!(reason, DenialReason::Closed | DenialReason::Reset), SeqCst),
                 GateEvent::Overrun { .. } if self.on_expiry != OnExpiry::None => self.abort(event),
                 GateEvent::Drained { .. } => {
                     if self.on_expiry == OnExpiry::AbortAlways && self.lease_lost.load(SeqCst) {

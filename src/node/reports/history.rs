@@ -178,7 +178,7 @@ fn describe_gate(name: &str, event: &GateEvent) -> Option<(EventLevel, String)> 
         GateEvent::AtRisk { epoch, .. } => {
             (EventLevel::Warning, format!("Lease renewal for {owner} is late, epoch {epoch}."))
         }
-        GateEvent::Lost { epoch, reason: DenialReason::NeverGranted } => {
+        GateEvent::Lost { epoch, reason: DenialReason::Reset } => {
             (EventLevel::Info, format!("{gate} closed: epoch {epoch} was given up."))
         }
         GateEvent::Lost { epoch, reason } => {

@@ -105,7 +105,7 @@ fn epochs_never_decrease() {
     assert_eq!(jump.status(), Status::InvalidArgument);
     assert!(heartbeat(&gate, 6, 1_000));
     gate.reset().unwrap();
-    assert!(gate.enter().unwrap_err().message().ends_with("never_granted"));
+    assert!(gate.enter().unwrap_err().message().ends_with("reset"));
     // The highest epoch survives closing and reopening the gate.
     gate.close().unwrap();
     let again = open(&v, &[]);

@@ -3,5 +3,6 @@
 mod clock_faults;
 mod granter;
 mod leases;
+mod receiver;
 mod revocation;
 mod writers;

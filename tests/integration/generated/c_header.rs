@@ -16,7 +16,7 @@ const HEADERS: [(&str, &str, &str); 27] = [
     ("session", "node", "session"),
     ("takeover", "session", "takeover"),
     ("lock", "session", "lock holders election"),
-    ("gate", "node permit", "gate"),
+    ("gate", "node permit", "gate heartbeat_receiver"),
     ("handover", "gate", "handover"),
     ("shared_gate", "gate", "shared_gate"),
     ("fence", "base", "fence"),
