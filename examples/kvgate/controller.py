@@ -11,7 +11,8 @@ still honours it. If that node is a cluster member, other controllers honour it 
 controller is the leader at a time. Every server persists the highest epoch it has seen and rejects
 heartbeats with a lower one.
 
-Like the Kvrocks controller, it sends no nonce. kvrocks.md lists the rules that make this safe.
+Like the Kvrocks controller, it sends no nonce, and a version that is the epoch minus 1. It follows
+"The controller's rules" in kvrocks.md.
 """
 
 from __future__ import annotations
@@ -163,7 +164,7 @@ class Controller:
         if grant is None:
             return False
         ttl_ms = int(grant.ttl * 1000)
-        reply = self._call(peer, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, grant.epoch)
+        reply = self._call(peer, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, grant.epoch - 1)
         return b"accepted:1" in reply.splitlines()
 
     def issue_lease(self, peer: Peer, epoch: int) -> tenure.granter.LeaseGrant | None:

@@ -170,12 +170,6 @@ void set_nodes(Call& call) {
   reply_simple(call.out, "OK");
 }
 
-// Arguments of a heartbeat, in either of the two forms that controllers send.
-struct HeartbeatRequest {
-  tenure::Heartbeat heartbeat{};
-  std::string node_id;  // empty in the form that names no node
-};
-
 bool parse_number(Call& call, const char* name, const std::string& text, uint64_t& number) {
   if (!parse_uint(text, number)) {
     reply_error(call.out, std::string("ERR ") + name + " is not an integer or out of range");
@@ -193,7 +187,7 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
   if (count >= 4 && equals_ignoring_case(args[args.size() - 2], "nonce")) {
     uint64_t nonce = 0;
     if (!parse_number(call, "nonce", args.back(), nonce)) return false;
-    request.heartbeat.nonce = nonce;
+    request.nonce = nonce;
     count -= 2;
   }
   if (count != 2 && count != 3) {
@@ -201,12 +195,12 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
     return false;
   }
   const bool names_node = count == 3;
-  if (names_node) request.node_id = args[2];
+  if (names_node) request.primary = args[2];
   const std::string& ttl = args[3];
-  const std::string& epoch = names_node ? args[4] : args[2];
+  const std::string& version = names_node ? args[4] : args[2];
   uint64_t ttl_ms = 0;
   if (!parse_number(call, names_node ? "lease_ms" : "ttl_ms", ttl, ttl_ms) ||
-      !parse_number(call, "election_version", epoch, request.heartbeat.epoch)) {
+      !parse_number(call, "election_version", version, request.version)) {
     return false;
   }
   if (ttl_ms == 0) {
@@ -215,7 +209,7 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
   }
   // This cap keeps std::chrono from overflowing. The gate's own limit is far lower.
   constexpr uint64_t kMaxTtlMs = std::numeric_limits<int32_t>::max();
-  request.heartbeat.ttl = std::chrono::milliseconds(std::min(ttl_ms, kMaxTtlMs));
+  request.ttl = std::chrono::milliseconds(std::min(ttl_ms, kMaxTtlMs));
   return true;
 }
 
@@ -249,20 +243,25 @@ void reply_plain_form(Call& call, const HeartbeatReply& reply) {
 void heartbeat(Call& call) {
   HeartbeatRequest request;
   if (!parse_heartbeat(call, request)) return;
-  const bool carries_nonce = request.heartbeat.nonce.has_value();
-  if (!carries_nonce) request.heartbeat.nonce = call.connection.kept_nonce;
   Gatekeeper& gate = call.server.gate();
-  const bool for_us = request.node_id.empty() || request.node_id == call.server.cluster().my_id();
-  const HeartbeatReply reply = for_us
-                                   ? gate.heartbeat(request.heartbeat)
-                                   : gate.heartbeat_for(request.node_id, request.heartbeat.epoch);
-  call.connection.kept_nonce = reply.next_nonce;
+  Connection& connection = call.connection;
+  const std::string my_id = call.server.cluster().my_id();
+  if (request.primary && my_id.empty())
+    return reply_error(call.out, "ERR cannot accept the heartbeat: send CLUSTERX SETNODEID first");
+  if (!connection.receiver || connection.receiver_id != my_id) {
+    tenure::Result<tenure::HeartbeatReceiver> opened = gate.open_receiver(my_id);
+    if (!opened) return reply_error(call.out, "ERR " + std::string(opened.error().message()));
+    connection.receiver = std::move(*opened);
+    connection.receiver_id = my_id;
+  }
+  const HeartbeatReply reply = gate.heartbeat(request, my_id, *connection.receiver);
   if (reply.stale) {
-    reply_error(call.out, "ERR election version mismatch: local=" + std::to_string(reply.epoch) +
-                              ", received=" + std::to_string(request.heartbeat.epoch));
+    reply_error(call.out,
+                "ERR election version mismatch: local=" + std::to_string(reply.epoch - 1) +
+                    ", received=" + std::to_string(request.version));
   } else if (!reply.error.empty()) {
     reply_error(call.out, "ERR " + reply.error);
-  } else if (carries_nonce) {
+  } else if (request.nonce) {
     reply_nonce_form(call.out, call.connection.protocol, reply);
   } else {
     reply_plain_form(call, reply);

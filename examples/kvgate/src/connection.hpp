@@ -7,6 +7,7 @@
 #include <cstdint>
 #include <optional>
 #include <string>
+#include <tenure/gate.hpp>
 #include <vector>
 
 #include "resp.hpp"
@@ -45,10 +46,9 @@ struct Connection {
   uint64_t last_epoch = 0;          // epoch of this connection's last acknowledged write
   bool reads_from_replica = false;  // READONLY: a replica may serve reads of its primary's slots
 
-  // Nonce for this connection's next heartbeat, if that carries none. It was issued before the
-  // previous reply, so it is older than a heartbeat that the controller sent after that reply. A
-  // new connection has none: its first heartbeat may have waited for any time before accept().
-  std::optional<uint64_t> kept_nonce;
+  // Created by the first heartbeat, for the node ID that the server had then.
+  std::optional<tenure::HeartbeatReceiver> receiver;
+  std::string receiver_id;
 
   void end_multi() {
     in_multi = multi_failed = false;

@@ -82,39 +82,45 @@ HeartbeatReply Gatekeeper::unrenewed(std::string_view reason) {
   return reply;
 }
 
-HeartbeatReply Gatekeeper::heartbeat(const tenure::Heartbeat& request) {
-  if (role() == Role::kReplica) return unrenewed("not_primary");
-  const tenure::Result<tenure::HeartbeatReply> result = gate_->heartbeat(request);
-  if (!result && result.error().status() == tenure::Status::Denied) {
-    return unrenewed(result.error().message());
-  }
-  HeartbeatReply reply;
-  if (!result) {
-    reply.stale = result.error().status() == tenure::Status::Fenced;
-    reply.epoch = result.error().token();
-    reply.error = result.error().message();
-    reply.next_nonce = issue_nonce();
+HeartbeatReply Gatekeeper::reply_to(const tenure::Result<void>& renewal) {
+  if (renewal) {
+    const tenure::Result<tenure::GateStatus> status = gate_->status();
+    HeartbeatReply reply = unrenewed("");
+    reply.accepted = true;
+    reply.remaining_ms = status ? static_cast<uint64_t>(status->remaining.count()) : 0;
     return reply;
   }
-  reply.accepted = true;
-  reply.epoch = result->epoch;
-  reply.remaining_ms = static_cast<uint64_t>(result->remaining.count());
-  reply.next_nonce = result->next_nonce;
+  const tenure::Error& error = renewal.error();
+  HeartbeatReply reply = unrenewed(error.message());
+  reply.stale = error.status() == tenure::Status::Fenced;
+  if (error.status() != tenure::Status::Denied) reply.error = error.message();
   return reply;
 }
 
-HeartbeatReply Gatekeeper::heartbeat_for(const std::string& node_id, uint64_t epoch) {
-  const bool is_newer = epoch > epoch_seen();
-  const tenure::Result<void> observed = gate_->observe(epoch, node_id);
-  if (observed && is_newer) {
+// The receiver is safe only under "The controller's rules" in kvrocks.md.
+tenure::Result<tenure::HeartbeatReceiver> Gatekeeper::open_receiver(
+    const std::string& my_id) const {
+  return my_id.empty() ? gate_->heartbeat_receiver() : gate_->heartbeat_receiver(my_id);
+}
+
+HeartbeatReply Gatekeeper::heartbeat(const HeartbeatRequest& request, const std::string& my_id,
+                                     tenure::HeartbeatReceiver& receiver) {
+  const auto& [primary, version, ttl, echoed] = request;
+  if (primary && *primary != my_id) {
+    const uint64_t seen = epoch_seen();
+    HeartbeatReply reply = reply_to(receiver.receive(*primary, version, ttl));
+    reply.reason = "other_node";
     std::lock_guard<std::mutex> guard(holder_mutex_);
-    holder_ = node_id;
+    if (reply.epoch > seen) holder_ = *primary;
+    return reply;
   }
-  HeartbeatReply reply = unrenewed("other_node");
-  if (!observed && observed.error().status() != tenure::Status::Fenced) {
-    reply.error = observed.error().message();
+  if (role() == Role::kReplica) return unrenewed("not_primary");
+  if (echoed) {
+    const auto renewal = gate_->heartbeat({version + 1, ttl, echoed});
+    return reply_to(renewal ? tenure::Result<void>() : renewal.error());
   }
-  return reply;
+  return reply_to(primary ? receiver.receive(*primary, version, ttl)
+                          : receiver.receive_unnamed(version, ttl));
 }
 
 uint64_t Gatekeeper::issue_nonce() {
@@ -142,11 +148,7 @@ bool Gatekeeper::set_mode(const std::string& mode, std::string& error) {
     error = "master-lease-mode does not apply to a server in a group";
     return false;
   }
-  // The configuration has validated the name.
-  const tenure::GateMode parsed = mode == "disabled"   ? tenure::GateMode::Disabled
-                                  : mode == "log-only" ? tenure::GateMode::LogOnly
-                                                       : tenure::GateMode::BlockWrite;
-  if (!succeeded(gate_->set_mode(parsed), error)) return false;
+  if (!succeeded(gate_->set_mode(mode), error)) return false;
   blocks_.store(mode == "block-write");
   return true;
 }

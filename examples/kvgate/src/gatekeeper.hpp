@@ -41,6 +41,14 @@ struct GateSettings {
   bool in_group = false;  // Tenure elects the primary, so there is no controller
 };
 
+// A controller's heartbeat, in any of its forms.
+struct HeartbeatRequest {
+  std::optional<std::string> primary;
+  uint64_t version = 0;  // the epoch minus 1
+  std::chrono::milliseconds ttl{};
+  std::optional<uint64_t> nonce;
+};
+
 // Reply to a heartbeat.
 struct HeartbeatReply {
   bool accepted = false;
@@ -94,12 +102,12 @@ class Gatekeeper {
   // Returns the gate's epoch, or nullopt if the gate is closed or not in block-write mode.
   std::optional<uint64_t> open_epoch() const;
 
-  // Renews the lease by a controller's heartbeat. Never waits for a write. Call it on the thread
-  // that calls set_role(), so that no lease is granted in the middle of a change of role.
-  HeartbeatReply heartbeat(const tenure::Heartbeat& request);
-  // Handles a heartbeat that names another node as primary. It renews nothing, and a higher epoch
-  // closes the gate.
-  HeartbeatReply heartbeat_for(const std::string& node_id, uint64_t epoch);
+  // Returns the receiver for a new connection. `my_id` is empty until CLUSTERX SETNODEID.
+  tenure::Result<tenure::HeartbeatReceiver> open_receiver(const std::string& my_id) const;
+  // Applies a controller's heartbeat. Never waits for a write. Call it on the thread that calls
+  // set_role(), so that no lease is granted in the middle of a change of role.
+  HeartbeatReply heartbeat(const HeartbeatRequest& request, const std::string& my_id,
+                           tenure::HeartbeatReceiver& receiver);
   uint64_t issue_nonce();
 
   // Changes the role. A new replica releases the lease, and a new primary's gate stays closed until
@@ -123,6 +131,7 @@ class Gatekeeper {
 
  private:
   HeartbeatReply unrenewed(std::string_view reason);
+  HeartbeatReply reply_to(const tenure::Result<void>& renewal);
   // Highest epoch seen from any node. Epoch 0 is always stale, so check_epoch() returns the highest
   // one.
   uint64_t epoch_seen() const { return gate_ ? gate_->check_epoch(0) : 0; }

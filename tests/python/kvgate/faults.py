@@ -256,7 +256,7 @@ class Run:
                 "HEARTBEAT",
                 peer.id,
                 int(self.ttl * 1000),
-                epoch,
+                epoch - 1,
                 "NONCE",
                 nonce,
             )

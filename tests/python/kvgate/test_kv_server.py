@@ -216,12 +216,12 @@ def test_stale_version_is_an_error_and_changes_nothing(server: Server) -> None:
     before = server.lease()["lease_remaining_ms"]
     with server.client() as client:
         for arguments in (
-            (server.id, LONG_TTL_MS, 4),
-            (4, LONG_TTL_MS),
-            (server.id, LONG_TTL_MS, 4, "NONCE", server.nonce()),
+            (server.id, LONG_TTL_MS, 3),
+            (3, LONG_TTL_MS),
+            (server.id, LONG_TTL_MS, 3, "NONCE", server.nonce()),
         ):
             with pytest.raises(
-                redis.ResponseError, match=r"^election version mismatch: local=5, received=4$"
+                redis.ResponseError, match=r"^election version mismatch: local=4, received=3$"
             ):
                 client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
         assert not is_blocked(client)
@@ -361,7 +361,7 @@ def test_heartbeat_queued_in_a_stopped_process(server: Server) -> None:
         hold_briefly(server, client)
         nonce = server.nonce()
         with stopped_past_expiry(server):
-            controller.send(1, SHORT_TTL_MS, "NONCE", nonce)
+            controller.send(0, SHORT_TTL_MS, "NONCE", nonce)
         assert controller.replies.readline()
         assert is_blocked(client)
 
@@ -375,8 +375,8 @@ def test_restart_closes_the_gate_and_keeps_the_epoch(server: Server) -> None:
     with server.client() as client:
         assert is_blocked(client)
         assert client.get("key") == b"kept"
-        with pytest.raises(redis.ResponseError, match="local=9, received=8"):
-            client.execute_command("CLUSTERX", "HEARTBEAT", server.id, LONG_TTL_MS, 8)
+        with pytest.raises(redis.ResponseError, match="local=8, received=7"):
+            client.execute_command("CLUSTERX", "HEARTBEAT", server.id, LONG_TTL_MS, 7)
         assert is_blocked(client)
         assert server.heartbeat(epoch=9, ttl_ms=LONG_TTL_MS).accepted
         assert not is_blocked(client)
@@ -449,6 +449,19 @@ def test_first_heartbeat_on_each_connection_is_rejected(server: Server) -> None:
         assert one.renews(1, LONG_TTL_MS)
         assert other.renews(server.id, LONG_TTL_MS, 1)
         assert not is_blocked(client)
+
+
+def test_version_zero_grants_the_lease(server: Server) -> None:
+    with server.client() as client, Controller(server) as controller:
+        assert [controller.renews(server.id, LONG_TTL_MS, 0) for _ in range(2)] == [False, True]
+        assert not is_blocked(client)
+    assert server.lease()["lease_epoch"] == 1
+
+
+def test_empty_name_is_no_grant(server: Server) -> None:
+    with server.client() as client, Controller(server) as controller:
+        assert not any(controller.renews("", LONG_TTL_MS, 1) for _ in range(2))
+        assert is_blocked(client)
 
 
 def test_paused_server_acknowledges_no_write_after_queued_heartbeats(server: Server) -> None:

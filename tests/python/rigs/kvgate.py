@@ -199,7 +199,7 @@ class Server:
         if nonce is None:
             nonce = self.nonce()
         response = self.command(
-            "CLUSTERX", "HEARTBEAT", to or self.id, ttl_ms, epoch, "NONCE", nonce
+            "CLUSTERX", "HEARTBEAT", to or self.id, ttl_ms, epoch - 1, "NONCE", nonce
         )
         return parse_heartbeat_reply(response)
 
@@ -292,7 +292,7 @@ class Granter:
         self.lease_expiry = time.monotonic() + self.ttl_ms / 1000
         execute: Callable[..., Any] = client.execute_command
         response = execute(
-            "CLUSTERX", "HEARTBEAT", self.server.id, self.ttl_ms, self.epoch, "NONCE", nonce
+            "CLUSTERX", "HEARTBEAT", self.server.id, self.ttl_ms, self.epoch - 1, "NONCE", nonce
         )
         self.replies.append(parse_heartbeat_reply(response))
 
