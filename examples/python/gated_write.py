@@ -1,5 +1,9 @@
-"""A write gate: a database checks its lease before it acknowledges a write."""
+"""A write gate: a database checks its lease before it acknowledges a write.
 
+Its controller must follow "The controller's rules" in examples/kvgate/kvrocks.md.
+"""
+
+import contextlib
 import time
 
 import tenure
@@ -23,15 +27,18 @@ def main() -> None:
     with tenure.Node(node_id="n1") as node, node.gate("writes") as gate:
         print("before the first heartbeat:", write(gate, log, "a"))
 
-        reply = gate.heartbeat(epoch=7, ttl=4.0, nonce=gate.next_nonce())
-        print("lease granted in epoch", reply.epoch)
+        receiver = gate.heartbeat_receiver()  # One for each connection from the controller.
+        with contextlib.suppress(tenure.DeniedError):  # The first heartbeat only starts the clock.
+            receiver.receive("n1", version=6, ttl=4.0)
+        receiver.receive("n1", version=6, ttl=4.0)
+        print("lease granted in epoch", gate.require())
         print("with a lease:", write(gate, log, "b"))
 
         while gate.check():
             time.sleep(0.01)
         print("the heartbeats stopped:", write(gate, log, "c"))
 
-        gate.heartbeat(epoch=8, ttl=5.0, nonce=gate.next_nonce())
+        receiver.receive("n1", version=7, ttl=60.0)
         gate.drain(timeout=1.0)
         print("drained for a switchover:", write(gate, log, "d"))
     print("written:", log)

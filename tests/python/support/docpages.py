@@ -56,6 +56,7 @@ BLOCKS = [
     block
     for path in [
         ROOT / "README.md",
+        ROOT / "examples/kvgate/kvrocks.md",
         ROOT / "integrations/redis/README.md",
         *sorted((ROOT / "docs").rglob("*.md")),
     ]
