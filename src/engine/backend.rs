@@ -196,8 +196,9 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// Returns the send time of the lock service call that acquired or last renewed a grant.
-    fn last_renewed_at(&self, _session: SessionId, _key: &Key, _token: Token) -> Option<Moment> {
+    /// Returns the send time of the lock service call that acquired or last renewed a grant, and
+    /// the TTL in ms that the holder may count from then.
+    fn last_renewal(&self, _: SessionId, _: &Key, _: Token) -> Option<(Moment, u32)> {
         None
     }
 

@@ -123,6 +123,11 @@ impl Server {
     fn keys(&self) -> Vec<String> {
         self.etcdctl(&["get", "--prefix", "--keys-only", "--sort-by=CREATE", "tenure/locks/"])
     }
+
+    /// Returns the keys of the holder and the waiters of the lock `k`, oldest first.
+    fn queue(&self) -> Vec<String> {
+        self.keys().into_iter().filter(|key| key.starts_with("tenure/locks/k/")).collect()
+    }
 }
 
 /// A TTL that does not expire during a test.
@@ -231,7 +236,7 @@ fn waiters_on_three_nodes_are_served_in_order() {
             session.release(b"k", token).unwrap();
         }));
         // Each waiter has its own etcd key next to the holder's.
-        wait_until("the waiter is queued", || server.keys().len() == i + 1);
+        wait_until("the waiter is queued", || server.queue().len() == i + 1);
     }
     nodes[0].session().release(b"k", held).unwrap();
     for waiter in waiters {
@@ -402,12 +407,12 @@ fn waiter_queues_again_after_its_lease_expires() {
     let first = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
     let ttl = scaled(Duration::from_secs(3));
     let timed_out = b.acquire(b"k", ttl, Duration::from_millis(50)).unwrap();
-    assert_eq!((timed_out, server.keys().len()), (AcquireOutcome::Held { token: first }, 1));
+    assert_eq!((timed_out, server.queue().len()), (AcquireOutcome::Held { token: first }, 1));
 
     let waiter = thread::spawn(move || token(b.acquire(b"k", ttl, *LIMIT)));
-    let key = wait_until("the waiter is queued", || server.keys().get(1).cloned());
+    let key = wait_until("the waiter is queued", || server.queue().get(1).cloned());
     server.etcdctl(&["lease", "revoke", key.strip_prefix("tenure/locks/k/").unwrap()]);
-    wait_until("the waiter is queued again", || server.keys().len() == 2);
+    wait_until("the waiter is queued again", || server.queue().len() == 2);
     assert!(a.release(b"k", first, *LIMIT).unwrap());
     assert!(waiter.join().unwrap() > first);
 }
@@ -419,7 +424,7 @@ fn release_wakes_the_waiter_before_its_next_keep_alive() {
     let (a, b) = (server.adapter("a"), server.adapter("b"));
     let first = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
     let waiter = thread::spawn(move || token(b.acquire(b"k", LONG_TTL, *LIMIT)));
-    wait_until("the waiter is queued", || server.keys().len() == 2);
+    wait_until("the waiter is queued", || server.queue().len() == 2);
     assert!(a.release(b"k", first, *LIMIT).unwrap());
     assert!(waiter.join().unwrap() > first);
 }

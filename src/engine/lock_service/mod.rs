@@ -11,6 +11,12 @@
 //!   receipt, so the local deadline passes first.
 //! - Automatic renewal starts after a third of the TTL. If no renewal succeeds before the local
 //!   deadline, the grant is reported as lost.
+//! - A grant must not outlast a crashed holder by more than the session's TTL, so that TTL bounds
+//!   what the adapter requests from the service. The adapter itself renews a manual grant with a
+//!   longer TTL, until that TTL has elapsed.
+//! - A renewal whose outcome is unknown may take effect at any time, even after a later renewal.
+//!   The holder therefore adopts a shorter TTL before the renewal is sent, and if the renewal
+//!   fails, its TTL becomes the bound for the rest of the grant.
 //! - If a grant arrives with less than half of its TTL left and the service supports renewal, the
 //!   adapter renews the grant before returning it to the requester. The adapter never returns a
 //!   grant that has already expired.
@@ -18,6 +24,7 @@
 //!   service has no fencing tokens and this process has acquired the key again, the adapter skips
 //!   the release, because the release could free the newer grant.
 
+mod grant;
 pub mod plug;
 mod service_locks;
 mod state_machine;
@@ -25,7 +32,7 @@ mod thread_pools;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::service_locks::{
     DeferredEffects, LockServiceCall, LockServiceResult, ServiceLocks, ServiceOperation,
@@ -254,7 +261,14 @@ impl LockServiceEngine {
         }
         let (tx, rx) = mpsc::sync_channel(1);
         let (service, timeout) = (self.core.service.clone(), self.core.timeout);
-        let job = move || _ = tx.send(catch_panic(|| call(&*service, timeout)));
+        let submitted_at = Instant::now();
+        // The time in the pool's queue counts. A write that began after its caller had given up
+        // could overwrite that caller's next write.
+        let job = move || {
+            if let Some(left) = timeout.checked_sub(submitted_at.elapsed()) {
+                _ = tx.send(catch_panic(|| call(&*service, left)));
+            }
+        };
         self.core.pools.submit(CallKind::Calls, Box::new(job))?;
         let timed_out =
             |_| Error::new(Status::Unavailable, "the call to the lock service timed out");
@@ -284,7 +298,7 @@ impl LockServiceEngine {
             held_ms: 0,
             metadata: Vec::new(),
         };
-        let is_local = |h: &service_locks::ServiceGrant| {
+        let is_local = |h: &grant::ServiceGrant| {
             holder.name == self.core.node.as_str() && (token == 0 || h.token.0 == token)
         };
         if let Some((held, name)) = locks.held(key).filter(|(h, _)| is_local(h)) {
@@ -394,8 +408,9 @@ impl Backend for LockServiceEngine {
         Err(unsupported("watch"))
     }
 
-    fn last_renewed_at(&self, session: SessionId, key: &Key, token: Token) -> Option<Moment> {
-        self.core.locks().ok()?.entries.get(key)?.held_by(session, token).map(|h| h.sent_at)
+    fn last_renewal(&self, session: SessionId, key: &Key, token: Token) -> Option<(Moment, u32)> {
+        let locks = self.core.locks().ok()?;
+        locks.entries.get(key)?.held_by(session, token).map(|held| (held.sent_at, held.ttl_ms))
     }
 
     fn lock_service(&self) -> Option<&Capabilities> {

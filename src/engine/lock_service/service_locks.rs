@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::base::clock::{NS_PER_MS, holder_ttl};
+use super::grant::{Renewal, RequestedTtl, ServiceGrant};
+use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, Rng, SessionId, Status, Token};
 use crate::engine::Completion;
@@ -53,12 +54,19 @@ pub(super) enum LockServiceResult {
     Done(Result<bool>),
 }
 
-/// A renewal that was sent at `sent_at` and acknowledged by the service.
+/// A grant whose holder must now count `ttl_ms` from `sent_at`.
 pub(super) struct RenewedGrant {
     pub(super) session: SessionId,
     pub(super) token: Token,
     pub(super) ttl_ms: u32,
     pub(super) sent_at: Moment,
+}
+
+impl RenewedGrant {
+    pub(super) fn of(grant: &ServiceGrant) -> RenewedGrant {
+        let ServiceGrant { session, token, ttl_ms, sent_at, .. } = *grant;
+        RenewedGrant { session, token, ttl_ms, sent_at }
+    }
 }
 
 /// Effects of a state change, executed after the mutex that protects the state is released.
@@ -82,41 +90,10 @@ impl DeferredEffects {
     }
 }
 
-/// A grant that this process holds.
-pub(super) struct ServiceGrant {
-    pub(super) session: SessionId,
-    pub(super) req: u64,
-    /// The token reported to the host. If the service has no fencing tokens, this token comes from
-    /// a local counter.
-    pub(super) token: Token,
-    /// The token issued by the service. Equal to `token` if the service supports fencing tokens.
-    pub(super) service_token: u64,
-    pub(super) ttl_ms: u32,
-    pub(super) auto_renew: bool,
-    /// Send time of the last acknowledged acquire or renewal.
-    pub(super) sent_at: Moment,
-    pub(super) granted_at: Moment,
-    /// Time of the next renewal, in CLOCK_BOOTTIME nanoseconds.
-    pub(super) renew_ns: u64,
-}
-
-impl ServiceGrant {
-    /// Returns the remaining TTL in nanoseconds by this process's clock, minus the safety margin
-    /// for clock drift.
-    pub(super) fn remaining_ns(&self, now: Moment) -> u64 {
-        remaining_ns(self.ttl_ms, self.sent_at, now)
-    }
-}
-
-pub(super) fn remaining_ns(ttl_ms: u32, sent_at: Moment, now: Moment) -> u64 {
-    holder_ttl(u64::from(ttl_ms) * NS_PER_MS).saturating_sub(sent_at.elapsed_ns(now))
-}
-
 pub(super) struct QueuedAcquisition {
     pub(super) session: SessionId,
     pub(super) req: u64,
-    pub(super) ttl_ms: u32,
-    pub(super) auto_renew: bool,
+    pub(super) ttl: RequestedTtl,
     /// Wait deadline in CLOCK_BOOTTIME nanoseconds, or `None` for a try-acquire.
     pub(super) deadline_ns: Option<u64>,
     pub(super) queued_at: Moment,
@@ -181,8 +158,7 @@ pub(super) enum CallPurpose {
         done: Option<Completion>,
     },
     Renew {
-        token: Token,
-        ttl_ms: u32,
+        renewal: Renewal,
         done: Option<Completion>,
     },
 }
@@ -483,6 +459,15 @@ impl ServiceLocks {
         let deadline_ns = wait_ms
             .filter(|w| *w > 0)
             .map(|w| now.boottime_ns.saturating_add(w.saturating_mul(NS_PER_MS)));
+        // Only renewals can stretch a bounded TTL to the requested one. A gate's TTL is the outage
+        // that its host has chosen to survive, so it must not be shortened.
+        let is_bounded = self.settings.caps.renew && spec.renew != RenewalMode::Gate;
+        let bound = self.sessions.get(&session.0).filter(|_| is_bounded);
+        let ttl = RequestedTtl {
+            ttl_ms: spec.ttl_ms,
+            bound_ms: bound.map_or(u32::MAX, |session| session.ttl_ms),
+            is_manual: spec.renew == RenewalMode::Manual,
+        };
         let entry = self.entries.entry(key.clone()).or_default();
         if deadline_ns.is_none() {
             if let Some(held) = &entry.held {
@@ -507,12 +492,10 @@ impl ServiceLocks {
                 Outcome::Rejected(Rejection::Limit { kind: LimitKind::WaitersPerKey, max }),
             );
         }
-        let auto_renew = spec.renew != RenewalMode::Manual;
         entry.queue.push_back(QueuedAcquisition {
             session,
             req,
-            ttl_ms: spec.ttl_ms,
-            auto_renew,
+            ttl,
             deadline_ns,
             queued_at: now,
             last_error: None,

@@ -9,10 +9,10 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::grant::{Renewal, ServiceGrant, remaining_ns};
 use super::service_locks::{
     CallPurpose, DeadlineTarget, DeferredEffects, InFlightCall, LockServiceCall, LockServiceResult,
-    QueuedAcquisition, RenewedGrant, ServiceGrant, ServiceLocks, ServiceOperation,
-    TRACKED_KEYS_MAX, remaining_ns,
+    QueuedAcquisition, RenewedGrant, ServiceLocks, ServiceOperation, TRACKED_KEYS_MAX,
 };
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
@@ -75,7 +75,7 @@ impl ServiceLocks {
                 effects,
             );
         }
-        let Some(held) = &entry.held else {
+        let Some(held) = &mut entry.held else {
             // The grant that these renewals refer to no longer exists.
             entry.renewals.drain(..).for_each(|renewal| {
                 effects.complete(renewal.done, Outcome::NotHolder { current: Token(0) })
@@ -89,21 +89,24 @@ impl ServiceLocks {
                 false => effects.complete(renewal.done, Outcome::NotHolder { current }),
             }
         }
-        let (token, ttl_ms, done) = match entry.renewals.pop_front() {
-            Some(renewal) => (renewal.token, renewal.ttl_ms, Some(renewal.done)),
+        let (renewal, done) = match entry.renewals.pop_front() {
+            Some(queued) => (held.renewal(Some(queued.ttl_ms)), Some(queued.done)),
             None if held.auto_renew && caps.renew && now.boottime_ns >= held.renew_ns => {
-                (held.token, held.ttl_ms, None)
+                (held.renewal(None), None)
             }
             None => return,
         };
-        let ttl = Duration::from_millis(u64::from(ttl_ms));
+        if held.begin_renewal(renewal, now) {
+            effects.renewed.push(RenewedGrant::of(held));
+        }
+        let ttl = Duration::from_millis(u64::from(renewal.ttl_ms));
         // Automatic renewal starts after the first third of the TTL. Limit the call to another
         // third, so that the last third is left for a retry.
         let timeout = timeout.min(ttl / 3);
         let operation = ServiceOperation::Renew { token: service_token, ttl: caps.round_ttl(ttl) };
         self.start_call(
             key,
-            CallPurpose::Renew { token, ttl_ms, done },
+            CallPurpose::Renew { renewal, done },
             operation,
             timeout,
             now,
@@ -116,7 +119,7 @@ impl ServiceLocks {
         let (caps, timeout) = (self.settings.caps, self.settings.timeout);
         let Some(entry) = self.entries.get(key) else { return };
         let Some(request) = entry.queue.front() else { return };
-        let ttl = caps.round_ttl(Duration::from_millis(u64::from(request.ttl_ms)));
+        let ttl = caps.round_ttl(Duration::from_millis(u64::from(request.ttl.bounded_ms())));
         let purpose =
             CallPurpose::Acquire { session: request.session, req: request.req, is_blocking: false };
         let blocking_purpose =
@@ -349,6 +352,11 @@ impl ServiceLocks {
                 entry.in_flight_call = None;
             }
             entry.releases.extend(confirming_token.map(|token| (token, None)));
+            if let CallPurpose::Renew { renewal, .. } = call.purpose
+                && let Some(held) = entry.held.as_mut().filter(|held| held.token == renewal.token)
+            {
+                held.doubt(renewal);
+            }
         }
         if let Some(done) = taken {
             effects.fail(done, error.clone());
@@ -467,8 +475,10 @@ impl ServiceLocks {
                     Err(error) => effects.fail(done, error),
                 }
             }
-            (CallPurpose::Renew { token, ttl_ms, done }, LockServiceResult::Done(renewed)) => {
-                self.on_renew_response(&key, token, ttl_ms, done, renewed, sent_at, now, effects)
+            (CallPurpose::Renew { renewal, done }, LockServiceResult::Done(renewed)) => {
+                let sent = (sent_at, call.is_abandoned);
+                let outcome = self.on_renew_response(&key, renewal, renewed, sent, now, effects);
+                effects.results.extend(done.map(|done| (done, outcome)));
             }
             _ => {}
         }
@@ -532,8 +542,10 @@ impl ServiceLocks {
             }
             (_, None) => return,
         };
-        let Some((session, req, ttl_ms)) =
-            entry.queue.get(index).map(|queued| (queued.session, queued.req, queued.ttl_ms))
+        let Some((session, req, ttl_ms)) = entry
+            .queue
+            .get(index)
+            .map(|queued| (queued.session, queued.req, queued.ttl.bounded_ms()))
         else {
             return;
         };
@@ -592,7 +604,9 @@ impl ServiceLocks {
             q.iter().position(|queued| (queued.session, queued.req) == requester)
         };
         let Some(ttl_ms) = self.entries.get(key).and_then(|e| {
-            position(&e.queue).and_then(|index| e.queue.get(index)).map(|queued| queued.ttl_ms)
+            position(&e.queue)
+                .and_then(|index| e.queue.get(index))
+                .map(|queued| queued.ttl.bounded_ms())
         }) else {
             // The request was cancelled during the renewal.
             if let Some(entry) = self.entries.get_mut(key) {
@@ -657,67 +671,44 @@ impl ServiceLocks {
         let Some(request) = entry.queue.remove(index) else { return };
         let token = Token(token);
         self.last_token = self.last_token.max(token.0);
-        let held = ServiceGrant {
-            session: request.session,
-            req: request.req,
-            token,
-            service_token,
-            ttl_ms: request.ttl_ms,
-            auto_renew: request.auto_renew,
-            sent_at,
-            granted_at: now,
-            renew_ns: renew_ns(sent_at, request.ttl_ms),
-        };
+        let held = ServiceGrant::new(requester, (token, service_token), request.ttl, sent_at, now);
         let remaining_ms = held.remaining_ns(now) / NS_PER_MS;
         entry.held = Some(held);
         self.held_tokens.insert(token.0);
         effects.complete(request.done, Outcome::Granted { token, remaining_ms });
     }
 
-    #[allow(clippy::too_many_arguments)] // The arguments are those of a call and its result.
+    /// Returns the result for the holder, if it has requested the renewal.
     fn on_renew_response(
         &mut self,
         key: &Key,
-        token: Token,
-        ttl_ms: u32,
-        done: Option<crate::engine::Completion>,
+        renewal: Renewal,
         renewed: Result<bool>,
-        sent_at: Moment,
+        (sent_at, is_abandoned): (Moment, bool),
         now: Moment,
         effects: &mut DeferredEffects,
-    ) {
-        let held =
-            self.entries.get_mut(key).and_then(|e| e.held.as_mut()).filter(|h| h.token == token);
-        let outcome = match (renewed, held) {
+    ) -> Result<Outcome> {
+        let held = self.entries.get_mut(key).and_then(|e| e.held.as_mut());
+        match (renewed, held.filter(|held| held.token == renewal.token)) {
             (Ok(true), Some(held)) => {
-                if sent_at.boottime_ns >= held.sent_at.boottime_ns {
-                    (held.sent_at, held.ttl_ms, held.renew_ns) =
-                        (sent_at, ttl_ms, renew_ns(sent_at, ttl_ms));
-                    effects.renewed.push(RenewedGrant {
-                        session: held.session,
-                        token,
-                        ttl_ms,
-                        sent_at,
-                    });
+                if held.renewed(renewal, sent_at, is_abandoned) {
+                    effects.renewed.push(RenewedGrant::of(held));
                 }
-                Ok(Outcome::Renewed { remaining_ms: u64::from(ttl_ms), clock_ms: 0 })
+                Ok(Outcome::Renewed { remaining_ms: u64::from(held.ttl_ms), clock_ms: 0 })
             }
             (Ok(false), Some(_)) => {
                 self.report_lost(key, effects);
                 Ok(Outcome::NotHolder { current: Token(0) })
             }
             (Ok(_), None) => Ok(Outcome::NotHolder { current: Token(0) }),
-            (Err(error), _) => {
+            (Err(error), held) => {
                 tracing::warn!(%key, %error, "cannot renew a grant with the lock service");
+                if let Some(held) = held {
+                    held.doubt(renewal);
+                }
                 self.postpone_due_renewal(key, now);
                 Err(error)
             }
-        };
-        effects.results.extend(done.map(|done| (done, outcome)));
+        }
     }
-}
-
-/// Returns the time of the next renewal: a third of the TTL after `sent_at`.
-fn renew_ns(sent_at: Moment, ttl_ms: u32) -> u64 {
-    sent_at.boottime_ns.saturating_add(u64::from(ttl_ms) * NS_PER_MS / 3)
 }

@@ -251,13 +251,20 @@ impl Session {
             || self.context.engine.outcome_may_be_unknown())
     }
 
-    /// Returns the lease start for a grant requested at `sent`.
-    fn lease_start(&self, key: &Key, token: Token, renew: Renew, sent: Moment) -> LeaseStart {
-        match self.context.engine.last_renewed_at(self.id(), key, token) {
-            Some(renewed) => LeaseStart::Own(renewed),
-            None if renew == Renew::Manual => LeaseStart::Own(sent),
-            None => LeaseStart::Session { requested_at: sent },
-        }
+    /// Returns the start and the TTL, in ns, of the lease of a grant requested at `sent`.
+    fn lease(
+        &self,
+        key: &Key,
+        token: Token,
+        terms: &LockTerms<'_>,
+        sent: Moment,
+    ) -> (LeaseStart, u64) {
+        let (start, ttl_ms) = match self.context.engine.last_renewal(self.id(), key, token) {
+            Some((renewed, ttl_ms)) => (LeaseStart::Own(renewed), u64::from(ttl_ms)),
+            None if terms.renew == Renew::Manual => (LeaseStart::Own(sent), terms.ttl_ms),
+            None => (LeaseStart::Session { requested_at: sent }, terms.ttl_ms),
+        };
+        (start, ttl_ms * NS_PER_MS)
     }
 
     /// Adds a grant that was issued to `session` to the holder's view. Returns false if the grant
@@ -270,10 +277,9 @@ impl Session {
         terms: &LockTerms<'_>,
         sent: Moment,
     ) -> bool {
-        let ttl_ns = terms.ttl_ms * NS_PER_MS;
         let period = self.state.period_ns();
-        let start = self.lease_start(&key, token, terms.renew, sent);
-        if !self.state.grants.add(key, token, ttl_ns, start, terms.renew == Renew::Auto) {
+        let (start, ttl_ns) = self.lease(&key, token, terms, sent);
+        if !self.state.grants.add(key, token, ttl_ns, start, terms.renew != Renew::Manual) {
             return false;
         }
         // Check the session ID after adding the grant. If the session has already ended, the grant
@@ -294,9 +300,9 @@ impl Session {
     /// Returns whether a new grant has enough time left to be returned to the caller. Always true
     /// on a lock service, because the engine itself renews those grants.
     fn is_fresh(&self, key: &Key, token: Token, options: &LockOptions, sent: Moment) -> bool {
-        let start = self.lease_start(key, token, options.renew, sent);
+        let (start, ttl_ns) = self.lease(key, token, &options.terms(), sent);
         self.context.engine.has_per_grant_deadlines()
-            || self.state.grants.is_fresh(options.ttl.as_nanos() as u64, start, self.context.now())
+            || self.state.grants.is_fresh(ttl_ns, start, self.context.now())
     }
 
     /// Acquires the lock and returns its fencing token, waiting in the queue for up to `timeout`

@@ -340,7 +340,11 @@ impl Session {
                 Err(expired())
             }
             Outcome::Renewed { remaining_ms, .. } => {
-                let ttl_ns = ttl.as_nanos() as u64;
+                // A lock service's adapter decides how long the holder may count on a renewal.
+                let ttl_ns = match self.context.engine.has_per_grant_deadlines() {
+                    true => remaining_ms.saturating_mul(NS_PER_MS),
+                    false => ttl.as_nanos() as u64,
+                };
                 self.state.grants.confirm(token, sent);
                 self.state.grants.grant_renewed(token, ttl_ns, sent);
                 let elapsed_ns = sent.elapsed_ns(self.context.now());

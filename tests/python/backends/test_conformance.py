@@ -136,7 +136,7 @@ def etcd(directories):
             for name in ("a", "b", "c")
         ]
         caps = tenure.plug.Capabilities(
-            fencing=True, renew=True, wait=True, fair=True, linearizable_reads=True
+            fencing=True, renew=True, wait=True, linearizable_reads=True
         )
         yield Parties(*nodes, caps, ttl=scaled(2.0))
 

@@ -121,6 +121,58 @@ def test_gate_with_a_hung_renewal_closes_before_the_lease_is_regranted(table, st
         stuck.resume.set()
 
 
+def check_deadline(table, grant):
+    """Checks that the holder counts on no more than the service has granted."""
+    assert time.monotonic() + grant.remaining <= table.grants[b"k"][2]
+
+
+def test_late_renewal_does_not_undo_a_later_one(table):
+    class Delaying(Polled):
+        def renew(self, key, token, ttl, timeout):
+            if not delayed:
+                delayed.append(lambda: Polled.renew(self, key, token, ttl, timeout))
+                raise TimeoutError
+            return super().renew(key, token, ttl, timeout)
+
+    delayed = []
+    with open_node(Delaying(table, "n1"), session_ttl=3600) as node:
+        grant = node.acquire("k", ttl=3000, renew="manual")
+        with pytest.raises(tenure.UnavailableError):
+            grant.renew(ttl=600)
+        assert grant.remaining <= 600
+        assert grant.renew(ttl=3000) <= 600
+        delayed[0]()
+        check_deadline(table, grant)
+
+
+@pytest.mark.parametrize(("renew", "expected"), [("auto", 900), ("manual", 300)])
+def test_shorter_renewal_shortens_only_a_manual_grant(table, renew, expected):
+    with open_node(Polled(table, "n1"), session_ttl=3600) as node:
+        grant = node.acquire("k", ttl=900, renew=renew)
+        assert expected / 2 < grant.renew(ttl=300) <= expected
+        assert expected / 2 < node.holder("k").remaining <= expected
+        check_deadline(table, grant)
+
+
+@pytest.mark.parametrize("renew", ["auto", "manual"])
+def test_session_ttl_bounds_a_grant(table, renew):
+    with open_node(Polled(table, "n1"), session_ttl=300) as node:
+        grant = node.acquire("k", ttl=3600, renew=renew)
+        for _ in range(2):
+            assert node.holder("k").remaining <= 300
+            check_deadline(table, grant)
+            assert grant.renew(ttl=3600) <= 300
+
+
+@pytest.mark.suite("variants")
+def test_manual_grant_outlasts_the_session_ttl_but_not_its_own(table):
+    with open_node(Polled(table, "n1"), session_ttl=scaled(3)) as node:
+        before = time.monotonic()
+        grant = node.acquire("k", ttl=scaled(6), renew="manual")
+        assert grant.lost.wait(LIMIT)
+        assert time.monotonic() - before > scaled(5)
+
+
 def test_ttl_counts_from_when_the_request_was_sent(table):
     class Slow(Polled):
         def try_acquire(self, key, ttl, timeout):

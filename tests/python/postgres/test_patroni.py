@@ -172,7 +172,8 @@ def test_restored_copies_never_take_the_lease(deployment):
     # The lease expires while Patroni's leader key names the server that was copied.
     primary.shell(f"patronictl pause --wait; pg_ctl -D {primary.data} -m immediate stop")
     etcd = deployment.etcd[0]
-    wait_until(lambda: len(etcd.ctl("get --keys-only --prefix tenure/locks/").split()) == 1)
+    keys = "get --keys-only --prefix tenure/locks/"
+    wait_until(lambda: all("@" in key for key in etcd.ctl(keys).split()), "no queue key is left")
     check_copies(primary)
     primary.shell(f"pg_ctl -D {primary.data} -l {primary.name}.log start")
     primary.wait_writable()

@@ -2,9 +2,10 @@
 //!
 //! Each lock has a queue of keys `{prefix}{name}/{lease}`: one for the holder and one per waiter.
 //! Every key is attached to its own etcd lease, and etcd deletes the key when that lease expires.
-//! The key with the lowest create revision holds the lock, and that revision determines the fencing
-//! token (see [`super::tokens`]). Each waiter watches only its predecessor, which gives FIFO order
-//! without a thundering herd. This is the algorithm of the mutex in etcd's `clientv3/concurrency`.
+//! The key with the lowest create revision is next to hold the lock, and that revision determines
+//! the fencing token (see [`super::tokens`]). Each waiter watches only its predecessor, which
+//! avoids a thundering herd. This is the algorithm of the mutex in etcd's `clientv3/concurrency`.
+//! In addition, the first in the queue must claim the lock's marker (see [`super::marker`]).
 //!
 //! Each renewal sends one keep-alive. A held lock gets no other keep-alives in the background. The
 //! holder therefore knows the send time from which to count its TTL.
@@ -29,9 +30,10 @@ use tonic::Code;
 
 use super::auth::MemberChannel;
 use super::client::{CONNECT_TIMEOUT, EtcdClient};
+use super::marker::{Claim, Marker};
 use super::rpc::{
     self, Compare, KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest,
+    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use super::tokens::{TokenHistory, queue_name, token_of};
 use crate::base::{Error, Result, Status, task};
@@ -51,22 +53,39 @@ pub(super) struct EtcdLock {
     tokens: Arc<TokenHistory>,
     node: String,
     queue_prefix: String,
+    marker_key: String,
     record_key: String,
 }
 
-/// Owns the etcd lease of a queued key until the caller has acquired the lock. Dropping this value
-/// revokes the lease, so that a call that fails or times out does not block the queue for a whole
-/// TTL.
-struct QueueLease {
+/// One key of a lock's queue and the lock's marker, read at the same revision.
+struct Snapshot {
+    queued: Option<KeyValue>,
+    marker: Option<(KeyValue, Marker)>,
+}
+
+/// Owns the etcd lease of a queue key or marker until the caller has acquired the lock. Dropping
+/// this value revokes the lease, so that a call that fails or times out does not block the lock for
+/// a whole TTL.
+struct PendingLease {
     /// `None` once the lease must not be revoked on drop.
     client: Option<EtcdClient>,
     id: i64,
     ttl: Duration,
 }
 
-impl QueueLease {
-    fn into_grant(mut self, own_key: &KeyValue) -> AcquireOutcome {
+impl PendingLease {
+    async fn grant(client: &EtcdClient, ttl: i64) -> Result<PendingLease> {
+        let granted = client.send(LeaseGrantRequest { ttl }).await?;
+        let ttl = Duration::from_secs(granted.ttl.unsigned_abs().max(1));
+        Ok(PendingLease { client: Some(client.clone()), id: granted.id, ttl })
+    }
+
+    fn keep(mut self) {
         self.client = None;
+    }
+
+    fn into_grant(self, own_key: &KeyValue) -> AcquireOutcome {
+        self.keep();
         AcquireOutcome::Acquired { token: token_of(own_key) }
     }
 
@@ -78,7 +97,7 @@ impl QueueLease {
     }
 }
 
-impl Drop for QueueLease {
+impl Drop for PendingLease {
     fn drop(&mut self) {
         if let (Some(client), Ok(runtime)) = (self.client.take(), Handle::try_current()) {
             task::spawn_on(&runtime, revoke(client, self.id));
@@ -102,6 +121,11 @@ fn node_of(key: &KeyValue) -> &[u8] {
     key.value.strip_suffix(PREEMPTED).unwrap_or(&key.value)
 }
 
+/// Creates a condition that is true until `key` is deleted.
+fn exists(key: &KeyValue) -> Compare {
+    Compare::created_at(key.key.clone(), key.create_revision)
+}
+
 /// Rounds a TTL up to whole seconds.
 fn seconds(ttl: Duration) -> i64 {
     i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX).max(1)
@@ -121,6 +145,7 @@ impl EtcdLock {
             tokens,
             node,
             queue_prefix: format!("{prefix}{name}/"),
+            marker_key: format!("{prefix}{name}@grant"),
             record_key: format!("{prefix}{name}@handover"),
         }
     }
@@ -141,6 +166,32 @@ impl EtcdLock {
         Ok(holder.inspect(|key| self.tokens.observe(key)))
     }
 
+    /// Returns a transaction that reads the queue key that `queued` selects, and the marker.
+    fn snapshot_request(&self, queued: RangeRequest) -> TxnRequest {
+        let reads = [queued, RangeRequest::key(&*self.marker_key)];
+        TxnRequest { success: reads.map(RequestOp::get).to_vec(), ..TxnRequest::default() }
+    }
+
+    fn snapshot_of(&self, response: TxnResponse) -> Result<Snapshot> {
+        let mut snapshot = Snapshot { queued: None, marker: None };
+        for key in response.into_keys() {
+            if key.key == self.marker_key.as_bytes() {
+                let marker = Marker::decode(&key)?;
+                snapshot.marker = Some((key, marker));
+            } else {
+                self.tokens.observe(&key);
+                snapshot.queued = Some(key);
+            }
+        }
+        Ok(snapshot)
+    }
+
+    /// Reads the first key of the queue, and the marker.
+    async fn head(&self) -> Result<Snapshot> {
+        let request = self.snapshot_request(self.first_key(rpc::SORT_ASCEND));
+        self.snapshot_of(self.client.send(request).await?)
+    }
+
     /// Returns whether `key` belongs to this node and has the fencing token `token`. The token
     /// alone is not sufficient, because an etcd cluster that was restored from a backup reuses
     /// revisions.
@@ -153,16 +204,11 @@ impl EtcdLock {
         Ok(self.holder_key().await?.filter(|key| self.is_own(key, token)))
     }
 
-    /// Appends a key with a new lease to the queue. Returns the lease, the new key and the holder's
-    /// key. The two keys are the same if the lock was free.
-    async fn enqueue(&self, ttl: Duration) -> Result<(QueueLease, KeyValue, KeyValue)> {
+    /// Appends a key with a new lease to the queue. Returns the lease, the new key and the first
+    /// key. The two keys are the same if the queue was empty.
+    async fn enqueue(&self, ttl: Duration) -> Result<(PendingLease, KeyValue, KeyValue)> {
         loop {
-            let granted = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?;
-            let lease = QueueLease {
-                client: Some(self.client.clone()),
-                id: granted.id,
-                ttl: Duration::from_secs(granted.ttl.unsigned_abs().max(1)),
-            };
+            let lease = PendingLease::grant(&self.client, seconds(ttl)).await?;
             let (offset, highest) = (self.tokens.offset(), self.tokens.highest());
             match self.create_key(lease.id, offset).await? {
                 Some((own_key, holder)) if token_of(&own_key) > highest => {
@@ -192,65 +238,135 @@ impl EtcdLock {
         Ok(keys.next().zip(keys.next()))
     }
 
+    fn put_marker(&self, marker: Marker, lease: i64) -> RequestOp {
+        let put = PutRequest::new(&*self.marker_key, marker.to_string());
+        RequestOp::set(PutRequest { lease, ..put })
+    }
+
+    /// Claims the lock for `own_key`, which is first in the queue. Returns false if that key is
+    /// gone, or if another grant's marker exists.
+    async fn claim(&self, own_key: &KeyValue, ttl: Duration) -> Result<bool> {
+        let claim = Claim::new(token_of(own_key), seconds(ttl));
+        let lease = PendingLease::grant(&self.client, claim.lifetime()).await?;
+        let txn = TxnRequest {
+            compare: vec![exists(own_key), Compare::created_at(&*self.marker_key, 0)],
+            success: vec![self.put_marker(Marker::Held(claim), lease.id)],
+            failure: vec![RequestOp::get(RangeRequest::key(&*self.marker_key))],
+        };
+        let response = self.client.send(txn).await?;
+        // The marker already exists if a duplicate of this transaction created it.
+        let is_claimed = response.succeeded || response.into_keys().any(|m| m.lease == lease.id);
+        if is_claimed {
+            lease.keep();
+        }
+        Ok(is_claimed)
+    }
+
+    /// Starts to count the TTL of the grant that `marker` names, unless another contender has. The
+    /// caller has seen that the grant's queue key is gone.
+    async fn mark_lost(&self, (key, marker): &(KeyValue, Marker)) -> Result<()> {
+        let Marker::Held(Claim { token, ttl, .. }) = *marker else { return Ok(()) };
+        // This lease is never revoked, because it may carry the marker even after an error.
+        let lease = self.client.send(LeaseGrantRequest { ttl }).await?.id;
+        let put = self.put_marker(Marker::Lost { token }, lease);
+        self.replace_marker(key, TxnRequest::when(Compare::unmodified(key), [put])).await.map(drop)
+    }
+
+    /// Sends `txn`, which moves `old` to another lease, and returns whether it has succeeded.
+    async fn replace_marker(&self, old: &KeyValue, txn: TxnRequest) -> Result<bool> {
+        let succeeded = self.client.send(txn).await?.succeeded;
+        if succeeded {
+            task::spawn(revoke(self.client.clone(), old.lease));
+        }
+        Ok(succeeded)
+    }
+
     pub(super) async fn try_acquire(self, ttl: Duration) -> Result<AcquireOutcome> {
         // Check for a holder first, to avoid creating a lease for an attempt that will fail.
-        if let Some(holder) = self.holder_key().await? {
-            return Ok(AcquireOutcome::Held { token: token_of(&holder) });
+        let Snapshot { queued, marker } = self.head().await?;
+        let first = queued.as_ref().map(token_of);
+        if let Some(marker) = marker.filter(|(_, marker)| first != Some(marker.token())) {
+            self.mark_lost(&marker).await?;
+            return Ok(AcquireOutcome::Held { token: marker.1.token() });
         }
-        let (lease, own_key, holder) = self.enqueue(ttl).await?;
-        if holder.key == own_key.key {
+        if let Some(token) = first {
+            return Ok(AcquireOutcome::Held { token });
+        }
+        let (lease, own_key, first) = self.enqueue(ttl).await?;
+        let is_first = first.key == own_key.key;
+        if is_first && self.claim(&own_key, ttl).await? {
             return Ok(lease.into_grant(&own_key));
         }
         lease.leave_queue().await;
-        Ok(AcquireOutcome::Held { token: token_of(&holder) })
+        Ok(AcquireOutcome::Held { token: if is_first { 0 } else { token_of(&first) } })
     }
 
     pub(super) async fn acquire(self, ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
         let mut deadline = std::pin::pin!(sleep(wait));
+        // If the lease expires during the wait, the waiter queues again.
         loop {
-            let (lease, own_key, holder) = self.enqueue(ttl).await?;
-            if holder.key == own_key.key {
-                return Ok(lease.into_grant(&own_key));
-            }
-            tokio::select! {
-                is_first = self.wait_until_first(&lease, &own_key) => {
-                    // If `is_first` is false, the lease expired during the wait, and the waiter
-                    // queues again.
-                    if is_first? {
-                        return Ok(lease.into_grant(&own_key));
-                    }
+            let (lease, own_key, first) = self.enqueue(ttl).await?;
+            let mut is_next = first.key == own_key.key;
+            loop {
+                if is_next && self.claim(&own_key, ttl).await? {
+                    return Ok(lease.into_grant(&own_key));
                 }
-                () = &mut deadline => {
-                    lease.leave_queue().await;
-                    return Ok(AcquireOutcome::Held { token: token_of(&holder) });
+                // The deadline does not cut this short, so that even the shortest wait starts to
+                // count a lost grant's TTL.
+                let Some((ahead, revision)) = self.ahead_of(&own_key).await? else { break };
+                let token = ahead.marker.as_ref().map_or(token_of(&first), |(_, m)| m.token());
+                let obstacle = ahead.queued.or(ahead.marker.map(|(key, _)| key));
+                is_next = obstacle.is_none();
+                let Some(obstacle) = obstacle else { continue };
+                tokio::select! {
+                    is_queued = self.wait_behind(obstacle, revision, &lease) => {
+                        if !is_queued? {
+                            break;
+                        }
+                    }
+                    () = &mut deadline => {
+                        lease.leave_queue().await;
+                        return Ok(AcquireOutcome::Held { token });
+                    }
                 }
             }
         }
     }
 
-    /// Waits until `own_key` has no predecessor. Returns false if the key no longer exists.
-    async fn wait_until_first(&self, lease: &QueueLease, own_key: &KeyValue) -> Result<bool> {
+    /// Returns the predecessor of `own_key` and the marker, with the revision of the read, or
+    /// `None` if `own_key` no longer exists. A marker without a predecessor is marked as lost.
+    async fn ahead_of(&self, own_key: &KeyValue) -> Result<Option<(Snapshot, i64)>> {
         let predecessor = RangeRequest {
             max_create_revision: own_key.create_revision - 1,
             ..self.first_key(rpc::SORT_DESCEND)
         };
-        let exists = Compare::created_at(own_key.key.clone(), own_key.create_revision);
-        let read = TxnRequest::when(exists, [RequestOp::get(predecessor)]);
-        loop {
-            let response = self.client.send(read.clone()).await?;
-            if !response.succeeded {
-                return Ok(false);
-            }
-            let revision = response.header.as_ref().map_or(0, |header| header.revision);
-            let Some(predecessor) = response.into_keys().next() else { return Ok(true) };
-            // A watch on a partitioned member reports nothing, so each watch lasts only until the
-            // next keep-alive. The watch starts at the first revision after the read, so that no
-            // deletion is missed.
-            let _ = timeout(lease.ttl / 3, self.watch(predecessor.key, revision + 1)).await;
-            if self.client.send(LeaseKeepAliveRequest { id: lease.id }).await?.ttl <= 0 {
-                return Ok(false);
-            }
+        let read =
+            TxnRequest { compare: vec![exists(own_key)], ..self.snapshot_request(predecessor) };
+        let response = self.client.send(read).await?;
+        if !response.succeeded {
+            return Ok(None);
         }
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let ahead = self.snapshot_of(response)?;
+        if let (None, Some(marker)) = (&ahead.queued, &ahead.marker) {
+            self.mark_lost(marker).await?;
+        }
+        Ok(Some((ahead, revision)))
+    }
+
+    /// Waits until `key`, which was read at `revision`, may be gone, and renews the waiter's lease.
+    /// Returns false if that lease has expired.
+    async fn wait_behind(
+        &self,
+        key: KeyValue,
+        revision: i64,
+        lease: &PendingLease,
+    ) -> Result<bool> {
+        // A watch on a partitioned member reports nothing, so each watch lasts only until the next
+        // keep-alive. The watch starts at the first revision after the read, so that no deletion is
+        // missed.
+        let _ = timeout(lease.ttl / 3, self.watch(key.key, revision + 1)).await;
+        Ok(self.client.send(LeaseKeepAliveRequest { id: lease.id }).await?.ttl > 0)
     }
 
     /// Returns when `key` is deleted or the watch fails.
@@ -270,7 +386,26 @@ impl EtcdLock {
 
     pub(super) async fn renew(self, token: u64, ttl: Duration) -> Result<bool> {
         loop {
-            let Some((key, lease_ttl)) = self.keep_alive(token).await? else { return Ok(false) };
+            let Some((head, lease_ttl)) = self.keep_alive(token).await? else { return Ok(false) };
+            let Snapshot { queued: Some(key), marker: Some((marker, Marker::Held(claim))) } = head
+            else {
+                return Ok(false);
+            };
+            if claim.token != token {
+                return Ok(false);
+            }
+            if !claim.covers(seconds(ttl)) {
+                let claim = Claim::new(token, claim.ttl.max(seconds(ttl)));
+                let lease = self.client.send(LeaseGrantRequest { ttl: claim.lifetime() }).await?.id;
+                let txn = TxnRequest {
+                    compare: vec![exists(&key), Compare::unmodified(&marker)],
+                    success: vec![self.put_marker(Marker::Held(claim), lease)],
+                    failure: Vec::new(),
+                };
+                if !self.replace_marker(&marker, txn).await? {
+                    continue;
+                }
+            }
             if lease_ttl >= seconds(ttl) {
                 return Ok(true);
             }
@@ -286,40 +421,55 @@ impl EtcdLock {
         }
     }
 
-    /// Renews the lease of the grant `token`, and returns the holder's key and the lease TTL in
-    /// seconds. Returns `None` if the grant is not current or was preempted.
-    async fn keep_alive(&self, token: u64) -> Result<Option<(KeyValue, i64)>> {
+    /// Renews the lease of the grant `token`. Returns the holder's key with the marker, and the
+    /// lease TTL in seconds. Returns `None` if the grant is not current or was preempted.
+    async fn keep_alive(&self, token: u64) -> Result<Option<(Snapshot, i64)>> {
         // Both requests go to the same member. A keep-alive does not pass through Raft, so a
         // deposed leader can acknowledge it without effect. The linearizable read proves that the
         // member knew the current leader after this call began. If the leader changes after the
-        // read, the new leader restarts the TTL of every lease. With or without a leader change,
-        // the lease therefore lasts for a full TTL from the start of this call.
+        // read, the new leader restarts the TTL of every lease.
         let attempt = |channel: MemberChannel| async move {
-            let read = self.first_key(rpc::SORT_ASCEND);
-            let holder = channel.send(read).await?.kvs.pop();
+            let read = self.snapshot_request(self.first_key(rpc::SORT_ASCEND));
+            let head = match self.snapshot_of(channel.send(read).await?) {
+                Ok(head) => head,
+                Err(error) => return Ok(Err(error)),
+            };
             let is_renewable =
-                |key: &KeyValue| self.is_own(key, token) && !key.value.ends_with(PREEMPTED);
-            let Some(key) = holder.filter(is_renewable) else { return Ok(None) };
+                |key: &&KeyValue| self.is_own(key, token) && !key.value.ends_with(PREEMPTED);
+            let Some(key) = head.queued.as_ref().filter(is_renewable) else { return Ok(Ok(None)) };
             let ttl = channel.send(LeaseKeepAliveRequest { id: key.lease }).await?.ttl;
-            Ok((ttl > 0).then_some((key, ttl)))
+            Ok(Ok((ttl > 0).then_some((head, ttl))))
         };
-        self.client.hedge(attempt).await
+        self.client.hedge(attempt).await?
     }
 
     pub(super) async fn release(self, token: u64) -> Result<bool> {
-        let Some(key) = self.own_grant(token).await? else { return Ok(false) };
-        let exists = Compare::created_at(key.key.clone(), key.create_revision);
+        let Snapshot { queued, marker } = self.head().await?;
+        let Some(key) = queued.filter(|key| self.is_own(key, token)) else { return Ok(false) };
+        let marker = marker.filter(|(_, marker)| marker.token() == token).map(|(key, _)| key);
+        let own_keys = || std::iter::once(&key).chain(&marker);
+        let deletes: Vec<_> = own_keys().map(|key| RequestOp::delete(&*key.key)).collect();
         // Ignore whether the condition held: it is also false if a duplicate of this transaction
         // has already deleted the key. The read above has shown that the grant was current.
-        self.client.send(TxnRequest::when(exists, [RequestOp::delete(key.key)])).await?;
-        task::spawn(revoke(self.client, key.lease));
+        self.client.send(TxnRequest::when(exists(&key), deletes)).await?;
+        for key in own_keys() {
+            task::spawn(revoke(self.client.clone(), key.lease));
+        }
         Ok(true)
     }
 
     pub(super) async fn holder(self) -> Result<Option<ReportedHolder>> {
-        Ok(self.holder_key().await?.map(|key| {
-            let node = String::from_utf8_lossy(node_of(&key)).into_owned();
-            ReportedHolder { node, token: token_of(&key), remaining: None }
+        let Snapshot { queued, marker } = self.head().await?;
+        // Behind the marker of a lost grant, the first in the queue is only a waiter.
+        let holds = |key: &KeyValue| marker.is_none_or(|(_, m)| m.token() == token_of(key));
+        let Some(key) = queued.filter(holds) else { return Ok(None) };
+        let lease = self.client.send(LeaseTimeToLiveRequest { id: key.lease }).await?;
+        // Round up, so that a lease in its last second is not reported as expired.
+        let remaining = u64::try_from(lease.ttl.saturating_add(1).min(lease.granted_ttl));
+        Ok(Some(ReportedHolder {
+            node: String::from_utf8_lossy(node_of(&key)).into_owned(),
+            token: token_of(&key),
+            remaining: Some(Duration::from_secs(remaining.unwrap_or(0))),
         }))
     }
 
@@ -357,10 +507,9 @@ impl EtcdLock {
         if token_of(&key) != token || key.value.ends_with(PREEMPTED) {
             return Ok(());
         }
-        let exists = Compare::created_at(key.key.clone(), key.create_revision);
         let value = [&key.value[..], PREEMPTED].concat();
         // A concurrent renewal may have moved the key to another lease, which the key must keep.
-        let put = PutRequest { ignore_lease: true, ..PutRequest::new(key.key, value) };
-        self.client.send(TxnRequest::when(exists, [RequestOp::set(put)])).await.map(drop)
+        let put = PutRequest { ignore_lease: true, ..PutRequest::new(&*key.key, value) };
+        self.client.send(TxnRequest::when(exists(&key), [RequestOp::set(put)])).await.map(drop)
     }
 }

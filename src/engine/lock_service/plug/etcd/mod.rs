@@ -1,12 +1,14 @@
 //! A [`LockService`] backed by an existing etcd cluster.
 //!
-//! [`lock`] implements the protocol, [`tokens`] derives the fencing tokens, [`client`] fails over
-//! between etcd's members, [`auth`] authenticates, and [`rpc`] declares the gRPC messages. This
-//! module runs that async code on a private thread, and offers a blocking API.
+//! [`lock`] implements the protocol, [`marker`] protects it from leases that end early, [`tokens`]
+//! derives the fencing tokens, [`client`] fails over between etcd's members, [`auth`]
+//! authenticates, and [`rpc`] declares the gRPC messages. This module runs that async code on a
+//! private thread, and offers a blocking API.
 
 mod auth;
 mod client;
 mod lock;
+mod marker;
 mod rpc;
 mod tokens;
 
@@ -123,7 +125,9 @@ impl LockService for Etcd {
             fencing: true,
             renew: true,
             wait: true,
-            fair: true,
+            // Only one waiter of each node is in etcd's queue, and none while the node holds the
+            // lock.
+            fair: false,
             linearizable_reads: true,
             ttl_granularity: second,
             ttl_min: second,

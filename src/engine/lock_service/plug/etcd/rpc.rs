@@ -326,6 +326,26 @@ impl UnaryRequest for LeaseKeepAliveRequest {
 }
 
 #[derive(Clone, Message)]
+pub struct LeaseTimeToLiveRequest {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+}
+
+#[derive(Clone, Message)]
+pub struct LeaseTimeToLiveResponse {
+    /// The remaining time, rounded down to seconds; -1 if the lease does not exist.
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
+    #[prost(int64, tag = "4")]
+    pub granted_ttl: i64,
+}
+
+impl UnaryRequest for LeaseTimeToLiveRequest {
+    const PATH: &'static str = "/etcdserverpb.Lease/LeaseTimeToLive";
+    type Response = LeaseTimeToLiveResponse;
+}
+
+#[derive(Clone, Message)]
 pub struct LeaseRevokeRequest {
     #[prost(int64, tag = "1")]
     pub id: i64,
