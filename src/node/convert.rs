@@ -18,7 +18,7 @@ pub(super) fn needs_tracking(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
     // A nonzero `owner` makes the lock reentrant. The reentrancy count is stored with the tracked
     // grant, so such a lock needs tracking.
-    Ok(terms.renew == Renew::Auto || terms.owner != 0)
+    Ok(terms.renew != Renew::Manual || terms.owner != 0)
 }
 
 pub(super) fn parse_keys(keys: &[&[u8]]) -> Result<Vec<Key>> {
@@ -36,6 +36,7 @@ pub(super) fn lock_spec(terms: &LockTerms<'_>) -> Spec {
         renew: match terms.renew {
             Renew::Auto => ledger::RenewalMode::Session,
             Renew::Manual => ledger::RenewalMode::Manual,
+            Renew::UntilConfirmed => ledger::RenewalMode::Gate,
         },
         lock_delay_ms: terms.lock_delay_ms as u32,
         // Fast path: `to_vec` costs function calls even for an empty slice.

@@ -25,6 +25,11 @@ pub enum Renew {
     Auto,
     /// The caller renews the grant. It expires `ttl` after it was granted or last renewed.
     Manual,
+    /// Like `Auto`, for a holder that needs time to stop, such as `tenure lock`. As with a gate's
+    /// lease, a forced release reports the loss at once, but frees the lock only when the holder
+    /// confirms by releasing it, or when it expires. A holder that does not confirm within its TTL
+    /// and the session's loses its session.
+    UntilConfirmed,
 }
 
 /// Options of a lock request.

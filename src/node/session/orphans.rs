@@ -21,6 +21,7 @@ use super::state::SessionState;
 use crate::base::sync::lock;
 use crate::base::{Moment, Result};
 use crate::ledger::{PAGE_MAX, Query, QueryResult, RenewalMode, SessionGrant};
+use crate::node::event::LossReason;
 
 const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long inherited locks stay reserved for the host.
@@ -115,6 +116,17 @@ impl SessionState {
             && !self.is_open_request(grant.req)
             && self.grants.any_ttl_ns(grant.token).is_none()
             && !self.is_gate_lease(grant.token)
+            && !self.awaits_confirmation(grant)
+    }
+
+    /// Returns whether the host may still be stopping its work under a grant that was taken from
+    /// it. If the host never confirms, the ledger ends the session.
+    fn awaits_confirmation(&self, grant: &SessionGrant) -> bool {
+        grant.renew == RenewalMode::Gate
+            && matches!(
+                self.loss_reason(grant.token),
+                Some(LossReason::Forced | LossReason::Revoked)
+            )
     }
 
     fn is_open_request(&self, id: u64) -> bool {

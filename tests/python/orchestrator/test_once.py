@@ -12,7 +12,7 @@ import pytest
 
 import tenure
 import tenure.aio
-from cluster import Cluster
+from cluster import Cluster, free_address
 from shell import tenure_command, values
 from sweep import SEED
 from waiting import LIMIT, scaled, wait_until
@@ -181,3 +181,9 @@ def test_cron_line_in_two_zones_runs_once_and_names_the_mismatch(service):
     assert second in rejected.stderr
     assert f"{socket.gethostname()[:20]}" in rejected.stderr, "a client's name shows its host"
     assert once(second, "--zone", second).stdout == "ran\n"
+
+
+@pytest.mark.suite("integration")
+def test_wait_of_once_is_not_replaced_by_the_request_timeout():
+    options = [f"--connect={free_address()}", "--set=request_timeout_ms=600000", "-w", 0.2]
+    assert tenure_command("once", "job", "--every=1h", *options, "--", "true").returncode == 69

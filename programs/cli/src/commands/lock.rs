@@ -8,11 +8,13 @@ use std::time::Duration;
 use tenure::base::Status;
 use tenure::base::escape::escape;
 use tenure::base::process::host_name;
-use tenure::node::{Grant, LockMode, LockOptions, LossReason, METADATA_MAX, Session};
+use tenure::node::{
+    Grant, LockMode, LockOptions, LossReason, METADATA_MAX, Renew, Session, TTL_MIN,
+};
 
-use crate::context::Context;
+use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
-use crate::job::{self, OnLoss, StopPolicy, Supervisor};
+use crate::job::{self, Finished, OnLoss, StopPolicy, Supervisor};
 use crate::name::Name;
 use crate::{output, time};
 
@@ -22,8 +24,19 @@ should pass the token to every resource that it writes to. The lock is held unti
 of its descendants have exited.
 
 Exit status: that of COMMAND (128 + N if signal N killed it, 127 if it was not found); 1, or the \
-value of -E, if the lock is busy; 69 if the cluster is unavailable; 75 if the lock was lost while \
-COMMAND was running; 77 if the cluster rejects this client.";
+value of -E, if the lock is busy; 69 if the cluster is unavailable; 75 if the lock was lost, or \
+could not be renewed in time, while COMMAND was running; 77 if the cluster rejects this client.";
+
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+/// The default TTL, unless the grace period needs a longer one.
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
+/// The largest value of `session_ttl_ms`, which bounds the lock's TTL.
+const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+/// A renewal is due after the first third of the TTL, and is retried during the second. That leaves
+/// the last third for the grace period.
+const TTL_PER_GRACE: u32 = 3;
+/// Upper limit of [`StopPolicy::kill_margin`], which is otherwise a twentieth of the TTL.
+const KILL_MARGIN_MAX: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -43,18 +56,19 @@ pub struct Args {
     /// Exit status if the lock is busy
     #[arg(short = 'E', long, value_name = "N", default_value_t = 1)]
     conflict_exit_code: u8,
-    /// Lock TTL: how long the lock stays held if this machine fails, at most session_ttl_ms
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = time::duration)]
-    ttl: Duration,
+    /// Lock TTL: how long the lock stays held if this machine fails. It includes the grace period,
+    /// so it is at least three times --grace [default: three times --grace, at least 10]
+    #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
+    ttl: Option<Duration>,
     /// Holder metadata, visible to other clients [default: hostname, process ID and program]
     #[arg(long, value_name = "TEXT")]
     metadata: Option<OsString>,
     /// What to do with COMMAND and its descendants if the lock is lost or this process is killed
     #[arg(long, value_name = "ACTION", default_value = "term")]
     on_loss: OnLoss,
-    /// Time between SIGTERM and SIGKILL
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = time::duration)]
-    grace: Duration,
+    /// Time between SIGTERM and SIGKILL [default: 10, or a third of --ttl if that is less]
+    #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
+    grace: Option<Duration>,
     /// Report waiting for the lock, and print its token
     #[arg(short, long)]
     verbose: bool,
@@ -67,17 +81,44 @@ pub struct Args {
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let program = job::command(&args.program)?;
+    let (ttl, policy) = timing(args)?;
+    let mut settings = context.client_settings().map_err(Error::never_busy)?;
+    // A lock ends with its session, and this session exists only for the lock.
+    let config = settings.to_config().map_err(Error::never_busy)?;
+    let session_ttl_ms = u128::from(config.number("session_ttl_ms")?);
+    settings.set("session_ttl_ms", &session_ttl_ms.max(ttl.as_millis()).to_string())?;
     // The metadata must name the process that the user started, so it is built before
-    // `job::supervise` forks.
-    let is_on_etcd = context.client_settings().map_err(Error::never_busy)?.get("etcd").is_some();
-    // etcd stores no metadata.
+    // `job::supervise` forks. etcd stores no metadata.
+    let is_on_etcd = settings.get("etcd").is_some();
     let default_metadata = if is_on_etcd { Vec::new() } else { describe(&program) };
-    let options = lock_options(args, default_metadata);
-    job::supervise(StopPolicy { on_loss: args.on_loss, grace: args.grace }, |supervisor| {
-        let client = context.connect().map_err(Error::never_busy)?;
+    let options = lock_options(args, ttl, default_metadata);
+    job::supervise(policy, |supervisor| {
+        let client = Client::open(&settings).map_err(Error::never_busy)?;
         let grant = acquire(&client.session(), &options, args).map_err(Error::never_busy)?;
         run_locked(supervisor, program, grant, &args.key)
     })
+}
+
+/// Returns the lock's TTL, and a policy whose grace period fits inside it.
+fn timing(args: &Args) -> Result<(Duration, StopPolicy)> {
+    let ttl = args.ttl.unwrap_or(DEFAULT_TTL);
+    if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
+        let message = format!("--ttl: {ttl:?} is not between {TTL_MIN:?} and {TTL_MAX:?}");
+        return Err(Error::usage(message));
+    }
+    let needs_grace = args.on_loss == OnLoss::Term;
+    let grace = match (args.grace, args.ttl) {
+        (Some(grace), _) => grace,
+        (None, Some(ttl)) if needs_grace => DEFAULT_GRACE.min(ttl / TTL_PER_GRACE),
+        (None, _) => DEFAULT_GRACE,
+    };
+    let ttl = if needs_grace { ttl.max(grace.saturating_mul(TTL_PER_GRACE)) } else { ttl };
+    if ttl > TTL_MAX {
+        let message = format!("--grace: {grace:?} exceeds a third of the longest TTL, {TTL_MAX:?}");
+        return Err(Error::usage(message));
+    }
+    let kill_margin = KILL_MARGIN_MAX.min(ttl / 20);
+    Ok((ttl, StopPolicy { on_loss: args.on_loss, grace, kill_margin }))
 }
 
 fn describe(program: &Command) -> Vec<u8> {
@@ -85,11 +126,13 @@ fn describe(program: &Command) -> Vec<u8> {
     format!("{} pid {}: {program}", host_name(), process::id()).into_bytes()
 }
 
-fn lock_options(args: &Args, default_metadata: Vec<u8>) -> LockOptions {
+fn lock_options(args: &Args, ttl: Duration, default_metadata: Vec<u8>) -> LockOptions {
     let mut metadata = args.metadata.clone().map_or(default_metadata, OsString::into_vec);
     metadata.truncate(METADATA_MAX);
     let mode = if args.shared { LockMode::Shared } else { LockMode::Exclusive };
-    LockOptions { mode, ttl: args.ttl, metadata, ..LockOptions::default() }
+    // A job that may outlive its lock would only delay a forced release.
+    let renew = if args.on_loss == OnLoss::Continue { Renew::Auto } else { Renew::UntilConfirmed };
+    LockOptions { mode, ttl, renew, metadata, ..LockOptions::default() }
 }
 
 fn acquire(session: &Session, options: &LockOptions, args: &Args) -> Result<Grant> {
@@ -145,11 +188,16 @@ fn run_locked(
 ) -> Result<Exit> {
     program.env("TENURE_LOCK_KEY", key.to_string());
     program.env("TENURE_LOCK_TOKEN", grant.token().0.to_string());
-    let exit = supervisor.run(program, || grant.remaining())?;
+    let Finished { exit, ran_out } = supervisor.run(program, || grant.remaining())?;
     let lost = |message| Error::Failed { code: "lost", message, exit: Exit::LOCK_LOST };
     if !grant.is_held() {
         let reason = grant.loss_reason().unwrap_or(LossReason::Expired).as_str();
         return Err(lost(format!("lock {key} was lost while the command was running ({reason})")));
+    }
+    if ran_out {
+        return Err(lost(format!(
+            "lock {key} was not renewed in time, so the command was stopped"
+        )));
     }
     match grant.release() {
         Ok(()) => Ok(exit),

@@ -43,10 +43,9 @@ pub struct Args {
     /// Time zone for --cron, such as Europe/Berlin [default: this machine's zone]
     #[arg(long)]
     zone: Option<String>,
-    /// How long to wait for a quorum
-    #[arg(short = 'w', long, value_name = "SECONDS", default_value = "30")]
-    #[arg(value_parser = time::duration)]
-    timeout: Duration,
+    /// How long to wait for a quorum [default: request_timeout_ms if it is set, otherwise 30]
+    #[arg(short = 'w', long, value_name = "SECONDS", value_parser = time::duration)]
+    timeout: Option<Duration>,
     /// Exit status if another machine claimed the tick
     #[arg(short = 'E', long, value_name = "N", default_value_t = 0)]
     conflict_exit_code: u8,
@@ -92,7 +91,9 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     // the other machines.
     let name = program.get_program();
     check_executable(name).map_err(|error| job::start_error(name, &error))?;
-    job::supervise(StopPolicy { on_loss: OnLoss::Term, grace: args.grace }, |supervisor| {
+    let policy =
+        StopPolicy { on_loss: OnLoss::Term, grace: args.grace, kill_margin: Duration::ZERO };
+    job::supervise(policy, |supervisor| {
         let claimed = claim(args, tick_ms, context)?;
         let tick = time::utc_time(tick_ms);
         if args.verbose {
@@ -104,7 +105,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         let Some(Token(token)) = claimed else { return Ok(Exit(args.conflict_exit_code)) };
         program.env("TENURE_JOB", args.job.to_string());
         program.env("TENURE_TICK", &tick).env("TENURE_TOKEN", token.to_string());
-        supervisor.run(program, || Duration::MAX).inspect_err(|_| {
+        supervisor.run(program, || Duration::MAX).map(|job| job.exit).inspect_err(|_| {
             output::notice(format_args!("{}, {tick}: claimed, but not started", args.job));
         })
     })
@@ -207,7 +208,10 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
 /// Claims the tick. Returns the fencing token, or `None` if another machine has claimed the tick.
 fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
     let mut settings = context.client_settings()?;
-    settings.set_default("request_timeout_ms", &args.timeout.as_millis().to_string())?;
+    match args.timeout {
+        Some(timeout) => settings.set("request_timeout_ms", &timeout.as_millis().to_string())?,
+        None => settings.set_default("request_timeout_ms", "30000")?,
+    }
     let client = Client::open(&settings)?;
     let failed = |error: tenure::base::Error| {
         let (job, tick, cause) = (&args.job, time::utc_time(tick_ms), error.message());

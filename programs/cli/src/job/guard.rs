@@ -5,11 +5,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::thread;
+use std::time::Duration;
 
 use rustix::process::Pid;
 
 use super::processes::{Children, Stop};
-use super::{Event, GUARD_READY, JOB_STARTING, POLL_INTERVAL, StopPolicy, platform};
+use super::{Event, GUARD_READY, JOB_STARTING, LOCK_ENDING, POLL_INTERVAL, StopPolicy, platform};
 use crate::error::Exit;
 use crate::os;
 
@@ -31,23 +32,24 @@ pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::R
         }
         message = events.next().and_then(Event::encode);
     };
-    if job_was_running(socket) {
-        stop_job(children, policy);
+    match last_report(socket) {
+        Some(JOB_STARTING) => stop_job(children, policy),
+        Some(LOCK_ENDING) => stop_job(children, StopPolicy { grace: Duration::ZERO, ..policy }),
+        _ => {}
     }
     status.signal().map_or(Ok(Exit::from(status)), |signal| os::die_by(signal))
 }
 
-/// Returns whether the supervisor left a job behind. It is not enough to check whether the guard
-/// has children, because they may be unrelated to the job. As PID 1, the guard adopts any orphan.
-/// It also inherits the children of a shell that started it with `exec`. The answer therefore comes
-/// from the supervisor's last report on the socket, either `JOB_STARTING` or `JOB_FINISHED`.
-fn job_was_running(mut socket: UnixStream) -> bool {
+/// Returns the supervisor's last report, which says whether it left a job behind. It is not enough
+/// to check whether the guard has children, because they may be unrelated to the job. As PID 1, the
+/// guard adopts any orphan. It also inherits the children of a shell that started it with `exec`.
+fn last_report(mut socket: UnixStream) -> Option<u8> {
     let mut reports = Vec::new();
     // If the supervisor exited without reading a signal that the guard had relayed, the socket is
     // reset and this read ends with an error. The reports that were read before the error are still
     // valid.
     let _ = socket.read_to_end(&mut reports);
-    reports.last() == Some(&JOB_STARTING)
+    reports.pop()
 }
 
 fn stop_job(mut children: Children, policy: StopPolicy) {

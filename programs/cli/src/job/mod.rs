@@ -16,10 +16,15 @@
 //!
 //! | event | consequence |
 //! |---|---|
-//! | the lock is lost | the supervisor stops the job |
+//! | the lock is lost, or only the grace period is left of it | the supervisor stops the job |
 //! | the guard is killed | the supervisor reads end-of-file, stops the job and releases the lock |
 //! | the supervisor is killed | the guard adopts the job and stops it; the lock expires |
 //! | both are killed | the kernel signals the program, but not its descendants |
+//!
+//! The job must be dead before its lock can pass to another holder. The grace period therefore lies
+//! inside the lease: the supervisor sends SIGTERM while that much time is left, and SIGKILL before
+//! the last deadline that it knows. If the supervisor dies, the guard thus has a full grace period,
+//! unless the supervisor has reported that it was already using it.
 //!
 //! The program stays in the guard's process group, so it can use the terminal and receives Ctrl-C.
 //! The supervisor moves to a POSIX session of its own, so a signal to the guard's process group
@@ -50,7 +55,7 @@ use rustix::process::Signal;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-pub use self::supervisor::Supervisor;
+pub use self::supervisor::{Finished, Supervisor};
 use crate::error::{Error, Exit, Result};
 use crate::{os, signals};
 
@@ -75,9 +80,20 @@ pub struct StopPolicy {
     pub on_loss: OnLoss,
     /// Time between SIGTERM and SIGKILL.
     pub grace: Duration,
+    /// How long before the end of its lock a job receives SIGKILL, so that it is dead by then.
+    pub kill_margin: Duration,
 }
 
 impl StopPolicy {
+    /// Returns the remaining time of the lock at which the job must begin to stop.
+    fn time_to_stop(self) -> Duration {
+        match self.on_loss {
+            OnLoss::Term => self.grace.saturating_add(self.kill_margin),
+            OnLoss::Kill => self.kill_margin,
+            OnLoss::Continue => Duration::ZERO,
+        }
+    }
+
     fn loss_signal(self) -> Option<Signal> {
         match self.on_loss {
             OnLoss::Term => Some(Signal::TERM),
@@ -172,3 +188,5 @@ const GUARD_READY: u8 = b'r';
 /// dies between the two, the guard must stop the job.
 const JOB_STARTING: u8 = b's';
 const JOB_FINISHED: u8 = b'f';
+/// Sent between the two when the lock no longer covers a full grace period.
+const LOCK_ENDING: u8 = b'e';

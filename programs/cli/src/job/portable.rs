@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn supervision_is_unsupported() {
-        let policy = StopPolicy { on_loss: OnLoss::Kill, grace: Duration::ZERO };
+        let (grace, kill_margin) = (Duration::ZERO, Duration::ZERO);
+        let policy = StopPolicy { on_loss: OnLoss::Kill, grace, kill_margin };
         let result = supervise(policy, |_| Ok(Exit::SUCCESS));
         assert_eq!(result.err().map(|error| error.code()), Some("UNSUPPORTED"));
     }

@@ -82,6 +82,11 @@ impl Stop {
         }
     }
 
+    /// Ends the grace period.
+    pub fn kill_now(&mut self) {
+        self.kill_at = Instant::now();
+    }
+
     /// Sends the signals that are due. Call this method until no child remains, because a process
     /// may fork while the descendants are being listed.
     ///
