@@ -44,3 +44,17 @@ def tenure_cluster(
         monkeypatch.setenv("TENURE_CONNECT", cluster.address)
         monkeypatch.delenv("TENURE_CONFIG", raising=False)
         yield cluster
+
+
+@pytest.fixture
+def tenure_tls_cluster(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[tenure.testing.Cluster]:
+    """Like ``tenure_cluster``, with TLS and the quotas of production.
+
+    ``TENURE_CONFIG`` names the settings of a client called ``app``.
+    """
+    with tenure.testing.Cluster(tmp_path_factory.mktemp("tenure"), tls=True) as cluster:
+        monkeypatch.setenv("TENURE_CONNECT", cluster.address)
+        monkeypatch.setenv("TENURE_CONFIG", str(cluster.client_config("app")))
+        yield cluster

@@ -14,7 +14,7 @@ use crate::ledger::gossip::{
 };
 use crate::ledger::queries::{AclText, AclUsage};
 use crate::ledger::{AclOp, AclOutcome, AclTable, ClientUsage, ComponentOutcome, Op, Outcome};
-use crate::net::AdminCommand;
+use crate::net::{AdminCommand, Connection, Party};
 
 /// Minimum TTL of a join token.
 pub const JOIN_TOKEN_TTL_MIN: Duration = Duration::from_secs(1);
@@ -252,6 +252,22 @@ impl Node {
             }
             other => Err(super::convert::unexpected(other)),
         }
+    }
+
+    /// Returns the remote address and the peer's name for each open connection. A test's proxy
+    /// cannot see through TLS, so it learns from this which client a connection belongs to.
+    ///
+    /// # Errors
+    /// See [`Node::acl`].
+    #[doc(hidden)]
+    pub fn connected_peers(&self) -> Result<Vec<(String, String)>> {
+        let connections = self.cluster_engine()?.endpoint().map(|net| net.connections());
+        let describe = |connection: &Connection| {
+            let remote = connection.remote();
+            let (Party::Node(name) | Party::Client(name)) = &remote.hello.party;
+            (remote.address.clone(), name.clone())
+        };
+        Ok(connections.iter().flatten().map(describe).collect())
     }
 
     /// Returns each client's ledger usage, sorted by name. A member's own sessions are listed under

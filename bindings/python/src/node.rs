@@ -193,6 +193,11 @@ impl Node {
         to_json(py, &usage)
     }
 
+    /// Returns the remote address and the peer's name for each open connection.
+    fn connected_peers(&self, py: Python<'_>) -> PyResult<Vec<(String, String)>> {
+        self.call(py, |n| n.connected_peers())
+    }
+
     /// Opens another session.
     fn open_session(
         &self,

@@ -32,7 +32,8 @@ def _require_linux() -> None:
         )
 
 
-def _private_port(host: str) -> int:
+def private_port(host: str) -> int:
+    """Returns a free port that no listener on port 0 can take."""
     for _ in _PRIVATE_PORTS:
         port = _PRIVATE_PORTS[next(_port_counter) % len(_PRIVATE_PORTS)]
         with contextlib.closing(_socket.socket()) as probe, contextlib.suppress(OSError):
@@ -75,7 +76,7 @@ class Network:
         self.pids: dict[str, int] = {}
         self.isolated: frozenset[str] = frozenset()
         self._stalled: frozenset[tuple[str, str]] = frozenset()
-        self.private = {name: f"{host}:{_private_port(host)}" for name in names}
+        self.private = {name: f"{host}:{private_port(host)}" for name in names}
         self.proxies = {
             name: Proxy(address, functools.partial(self._filter, name))
             for name, address in self.private.items()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket
 import contextlib
+import dataclasses
 import os
 import select
 import socket
@@ -47,6 +48,15 @@ Filter = Callable[[int], Callable[[], bool]]
 """Called with the size of each piece of data. Returns the condition for its delivery."""
 
 
+@dataclasses.dataclass
+class Forwarded:
+    """A connection as the upstream server sees it."""
+
+    address: str
+    name: str | None = None
+    """The caller's name, for a filter that finds it out."""
+
+
 class Proxy:
     """Forwards connections from ``address`` to ``upstream`` until it is closed.
 
@@ -64,6 +74,10 @@ class Proxy:
         """Seconds by which data from the callers is delayed, without limiting the throughput."""
         self.response_delay = 0.0
         """The same for data from the upstream server."""
+        self.delay_of: Callable[[int], float] = lambda _port: 0
+        """Returns a further delay, in each direction, for the caller with this port."""
+        self.forwarded: dict[int, Forwarded] = {}
+        """The open connections, by the caller's port."""
         self.response_bytes = 0
         """Number of bytes received from the upstream server."""
         self._is_stalled = False
@@ -128,7 +142,7 @@ class Proxy:
         server, responses_done = _socket.socket(), _locked()
 
         def forward_responses() -> None:
-            self._forward(server, caller, admit, is_response=True)
+            self._forward(server, caller, port, admit, is_response=True)
             responses_done.release()
 
         with contextlib.closing(caller), contextlib.closing(server), contextlib.suppress(OSError):
@@ -140,15 +154,18 @@ class Proxy:
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_SIZE)
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_SIZE)
             self._connections |= ends
+            self.forwarded[port] = Forwarded("{}:{}".format(*server.getsockname()))
             start(forward_responses, "tenure-proxy")
-            self._forward(caller, server, admit, is_response=False)
+            self._forward(caller, server, port, admit, is_response=False)
             responses_done.acquire()
             self._connections -= ends
+            self.forwarded.pop(port, None)
 
     def _forward(
         self,
         source: _socket.socket,
         sink: _socket.socket,
+        port: int,
         admit: Filter | None,
         *,
         is_response: bool,
@@ -162,7 +179,7 @@ class Proxy:
                     if is_response:
                         self.response_bytes += len(data)
                     delay = self.response_delay if is_response else self.request_delay
-                    in_flight.append((data, now() + delay))
+                    in_flight.append((data, now() + delay + self.delay_of(port)))
                     continue
                 data, _ = in_flight.popleft()
                 self._wait_until(admit(len(data)) if admit else lambda: True)

@@ -83,6 +83,16 @@ def test_documented_partition_test_passes(tmp_path):
         documented_test("test_lock_is_lost_in_a_partition")(cluster)
 
 
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+def test_documented_test_of_a_cpp_server_passes(prefix, tmp_path, monkeypatch, tls):
+    source = tmp_path / "server.cpp"
+    source.write_text(examples("pytest-server")[0])
+    native.compile_program(prefix, [str(source)], tmp_path / "server", "-std=c++17", compiler="c++")
+    monkeypatch.chdir(tmp_path)
+    with Cluster(tmp_path / "cluster", tls=tls) as cluster:
+        documented_test("test_primary_stops_before_its_successor_starts")(cluster)
+
+
 @pytest.mark.parametrize("block", standalone("c", "cpp"))
 def test_native_program_compiles_and_runs(prefix, tmp_path, block, request):
     # A busy machine may stall a gate for longer than its refresh window.

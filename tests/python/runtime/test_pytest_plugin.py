@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+import time
 
 import pytest
 
@@ -59,13 +60,14 @@ def test_user_test_fails_without_the_loss_handler(project, handler, outcome):
 
 
 @pytest.mark.suite("integration")
-def test_connect_finds_the_cluster_fixture(project):
-    project.makepyfile("""
+@pytest.mark.parametrize("fixture", ["tenure_cluster", "tenure_tls_cluster"])
+def test_connect_finds_the_cluster_fixture(project, fixture):
+    project.makepyfile(f"""
         import tenure
 
-        def test_cluster(tenure_cluster, tenure_node):
+        def test_cluster({fixture}, tenure_node):
             with tenure.connect(request_timeout=60) as node:
-                assert {member.name for member in node.admin.members()} == {"n1", "n2", "n3"}
+                assert sorted(member.name for member in node.admin.members()) == ["n1", "n2", "n3"]
     """)
     project.runpytest_subprocess("-Werror::RuntimeWarning").assert_outcomes(passed=1)
 
@@ -140,6 +142,77 @@ def test_client_cut_off_from_a_healthy_cluster_loses_its_lock(tmp_path):
         cluster.partition(*cluster.names)
         assert grant.lost.wait(LIMIT)
         assert cluster.leader()
+
+
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+def test_faults_affect_only_the_named_client(tmp_path, tls):
+    with Cluster(tmp_path, size=1, tls=tls) as cluster:
+        victim, other = (cluster.connect(node_id=name, **PATIENT) for name in ("victim", "other"))
+        with pytest.raises(tenure.InvalidArgumentError, match=r"other, victim.*'typo'"):
+            cluster.partition("typo")
+        cluster.delay("victim", 0.3)
+        start = time.monotonic()
+        victim.holder("k")
+        assert time.monotonic() - start >= 0.3
+        cluster.delay("victim", 3600)
+        assert other.holder("k") is None
+        cluster.heal()
+
+        worker = cluster.connect(node_id="worker", **PATIENT)
+        grant = worker.acquire("k", ttl=2)
+        cluster.partition("worker")
+        with other.acquire("k", ttl=3600, timeout=LIMIT):
+            assert grant.lost.wait(LIMIT)
+            cluster.heal()
+            assert wait_until(lambda: worker.holder("k")).node == "other"
+
+
+@pytest.mark.suite("integration")
+def test_client_stays_cut_off_when_it_reconnects(tmp_path):
+    with Cluster(tmp_path, size=1) as cluster:
+        cluster.connect(node_id="a")
+        cluster.partition("a")
+        with tenure.connect(cluster.address, node_id="a") as again:
+            with pytest.raises(tenure.OperationTimeout):
+                again.wait_ready(timeout=1)
+            cluster.heal()
+            again.wait_ready(timeout=LIMIT)
+
+
+@pytest.mark.suite("integration")
+def test_any_holder_in_this_process_knows_of_its_loss(tmp_path, node):
+    with (
+        Cluster(tmp_path, size=1) as cluster,
+        tenure.connect(cluster.address, node_id="app", **PATIENT) as app,
+        app.session("second", ttl=3600) as session,
+        app.gate(refresh_window=10) as gate,
+    ):
+        # Another ledger gives the same key the same token.
+        unrelated = node.acquire("k", mode="shared", ttl=3600)
+        grants = [owner.acquire("k", mode="shared", ttl=3600) for owner in (app, session)]
+        granter = app.granter("controller", ttl=3600)
+        gate.hold("primary")
+        wait_until(lambda: gate.check() and gate.leader())
+        permit = gate.enter()
+        cluster.delay("app", 0.4)
+        cluster.lose_lock("k")
+        assert [grant.lost.reason for grant in grants] == [tenure.LossReason.FORCED] * 2
+        unrelated.release()
+        cluster.lose_lock("controller")
+        assert not granter.is_leader
+        cluster.lose_lock("primary")
+        assert not permit.finish()
+        cluster.heal()
+
+
+@pytest.mark.suite("integration")
+def test_tls_cluster_has_the_quotas_of_production(tmp_path):
+    with Cluster(tmp_path, size=1, tls=True, max_sessions=64) as cluster:
+        client = cluster.connect(**PATIENT)
+        with pytest.raises(tenure.errors.LimitError, match="quota"):
+            _ = [client.session(client.node_id, ttl=3600) for _ in range(10)]
+        cluster.connect(**PATIENT).acquire("k").release()
 
 
 @pytest.mark.suite("integration")
