@@ -2,7 +2,7 @@
 
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{SessionId, Status, Token};
-use tenure::ledger::{LockMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp};
+use tenure::ledger::{Ledger, LockMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp};
 
 use super::harness::{Harness, acquire, key, manual};
 
@@ -99,6 +99,7 @@ const GOLDEN: &str = "010203040c06010001016e02060201060302060403016b00fb10270000
 fn golden_digest_of_a_snapshot() {
     let params = Params { expiry_batch_size: 4_096, max_ttl_ms: 86_400_000, ..Params::default() };
     let mut b = Harness::new(params);
+    b.ledger = Ledger::at_level(*b.ledger.params(), tenure::base::FeatureLevel::FIRST);
     let (a, c, d) = (b.open(1, 10_000), b.open(2, 10_000), b.open(3, 10_000));
     b.request_with_seq(a, 1, acquire("k", &Spec { metadata: vec![1, 2], ..manual(500) }, None, 1));
     b.hold(

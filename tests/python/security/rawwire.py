@@ -144,7 +144,7 @@ def hello(
     role = 2 if node is None else 0
     boot = int.from_bytes(os.urandom(8), "little")
     who = (
-        number(1)
+        number(1 if node is None else 2)
         + number(1)
         + text(cluster)
         + number(0)
