@@ -174,6 +174,15 @@ case $1 in
     make python
     sweep 20 tests/python/elections/nemesis.py
     ;;
+  engines)
+    setup etcd
+    make python
+    status=0
+    for engine in ${ENGINES:-memory durable cluster etcd}; do
+      sweep 1 tests/python/locks/engines.py "$engine" || status=1
+    done
+    exit $status
+    ;;
   maintenance)
     make python
     sweep 10 tests/python/maintenance/operations.py

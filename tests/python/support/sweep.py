@@ -18,10 +18,10 @@ SEED = int(os.environ.get("TENURE_SEED", "1"))
 """Fixed in ``make test``, and new in each ``make test-all``."""
 
 
-def sweep(run: Callable[[int, Path], None], description: str) -> int:
+def sweep(run: Callable[[int, Path], None], description: str, *arguments: str) -> int:
     """Calls ``run(seed, directory)`` until the time is up, even after a failure.
 
-    Returns the exit status.
+    ``arguments`` are those that the program has consumed. Returns the exit status.
     """
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30), help="first seed")
@@ -42,13 +42,15 @@ def sweep(run: Callable[[int, Path], None], description: str) -> int:
         if time.monotonic() >= start + 60 * options.minutes:
             break
     count = seed + 1 - options.seed
+    name = " ".join([Path(sys.argv[0]).name, *arguments])
+    program = " ".join([os.path.relpath(sys.executable), sys.argv[0], *arguments])
     failures = " ".join(f"{seed}..{seed + 1}" for seed in failed)
     print(
-        f"RESULT {'failed' if failed else 'passed'} {Path(sys.argv[0]).name}: "
+        f"RESULT {'failed' if failed else 'passed'} {name}: "
         f"{count} {'seed' if count == 1 else 'seeds'} from {options.seed}, "
         f"in {(time.monotonic() - start) / 60:.0f} minutes"
         + (f"; failed: {failures}" if failed else "")
     )
     for seed in failed:
-        print(f"REPLAY {os.path.relpath(sys.executable)} {sys.argv[0]} --seed {seed}")
+        print(f"REPLAY {program} --seed {seed}")
     return int(bool(failed))
