@@ -102,7 +102,6 @@ pub use snapshot::Restore;
 #[cfg(test)]
 pub(crate) use state::RECORDED_ENTRIES;
 pub use state::{Ledger, LogId};
-pub(crate) use state::{WATCH_PAGE_BYTES, WATCH_PAGE_KEYS};
 pub use summary::LedgerSummary;
 pub use view::{
     BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,

@@ -39,9 +39,9 @@ const PAGE_BYTES: usize = 768 << 10;
 const RECORD_BYTES: usize = 64;
 
 /// Maximum number of keys in one part of a watch's initial state.
-pub(crate) const WATCH_PAGE_KEYS: usize = 16_384;
+const WATCH_PAGE_KEYS: usize = 16_384;
 /// The size at which such a part ends, in bytes.
-pub(crate) const WATCH_PAGE_BYTES: usize = 4 << 20;
+const WATCH_PAGE_BYTES: usize = 4 << 20;
 
 /// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

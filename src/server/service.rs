@@ -35,7 +35,7 @@ use super::watches::{ClientWatches, PREFIX_MAX};
 use super::{CallOrigin, ClientObserver};
 use crate::base::sync::lock;
 use crate::base::text::variant_names;
-use crate::base::{Error, Result, SessionId, Status};
+use crate::base::{Error, Result, SessionId, Status, task};
 use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX,
@@ -251,12 +251,12 @@ impl ClientService {
     }
 
     /// See [`ClientScheduler::run`].
-    async fn in_turn<D: std::fmt::Display>(
+    async fn in_turn<R, D: std::fmt::Display>(
         &self,
         from: &Connection,
         kind: impl FnOnce() -> D,
-        build: impl FnOnce() -> Result<Bytes>,
-    ) -> Result<Bytes> {
+        build: impl FnOnce() -> Result<R>,
+    ) -> Result<R> {
         self.scheduler.run(self.member()?, from, kind, build).await
     }
 
@@ -600,7 +600,7 @@ impl ClientService {
         Ok(ledger.query_as(&acl, client, query))
     }
 
-    fn watch(&self, from: &Connection, pattern: KeyPattern) -> Result<Bytes> {
+    fn watch(self: &Arc<Self>, from: &Connection, pattern: KeyPattern) -> Result<Bytes> {
         if let KeyPattern::Prefix(prefix) = &pattern
             && prefix.len() > PREFIX_MAX
         {
@@ -612,8 +612,29 @@ impl ClientService {
         let (member, acl) = self.member_and_acl()?;
         acl.check_watch(certified_name(from), &pattern)?;
         member.check_running().map_err(error_for_peers)?;
-        self.watches.start(from, pattern, acl, member).map_err(error_for_peers)?;
+        if self.watches.start(from, &pattern, acl, member).map_err(error_for_peers)? {
+            drop(task::spawn(self.clone().load_watch(from.clone(), pattern)));
+        }
         acknowledge(member.leader())
+    }
+
+    /// Sends the rest of a watch's initial state, one page in each of the connection's turns.
+    async fn load_watch(self: Arc<Self>, from: Connection, pattern: KeyPattern) {
+        let send_page = || {
+            let (member, acl) = self.member_and_acl()?;
+            acl.check_watch(certified_name(&from), &pattern)?;
+            self.watches.send_page(&from, &pattern, acl, member)
+        };
+        loop {
+            match self.in_turn(&from, || "watch", send_page).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                // The client restarts the watch, and learns the cause if it lasts.
+                Err(error) => {
+                    return from.close(Error::new(Status::Unavailable, error.to_string()));
+                }
+            }
+        }
     }
 
     async fn snapshot_chunk(

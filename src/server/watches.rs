@@ -3,6 +3,9 @@
 //! A watch covers a pattern. It first sends its *initial state*, the current holders of the
 //! matching keys, and then each change of holder.
 //!
+//! A large initial state is *loaded* in pages, between which the ledger changes. A change to a key
+//! that has been sent becomes part of the initial state, which is thus current at its last page.
+//!
 //! One log entry can make a thousand changes that a thousand connections watch, and the consensus
 //! thread must not send all of those at once. The watches of one pattern therefore share a *topic*,
 //! a queue of unsent changes. The topics take turns at sending, and the thread does other work
@@ -15,13 +18,10 @@ use std::sync::{Arc, Mutex};
 use super::access::certified_name;
 use crate::base::change_feed::PENDING_MAX;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status, task};
+use crate::base::{Error, Key, Result, Status, task};
 use crate::client::{self, EVENTS, SessionEvent};
 use crate::consensus::ConsensusHandle;
-use crate::ledger::{
-    AclTable, Event, HolderChange, KeyPattern, PatternMap, WATCH_PAGE_BYTES, WATCH_PAGE_KEYS,
-    WatchRegistry,
-};
+use crate::ledger::{AclTable, Event, HolderChange, KeyPattern, PatternMap, WatchRegistry};
 use crate::net::Connection;
 
 /// Maximum number of watched patterns per connection.
@@ -39,6 +39,8 @@ const SLICE_BYTES: usize = 1 << 20;
 /// What a message or a change counts for in a slice, in addition to its bytes.
 const OVERHEAD_BYTES: usize = 1 << 10;
 
+const TOO_FAST: &str = "the watched keys change faster than this member can report";
+
 /// One connection's watch on one pattern.
 struct Watcher {
     connection: Connection,
@@ -48,11 +50,22 @@ struct Watcher {
     acl: Arc<AclTable>,
 }
 
+/// A watch that has received only a part of its initial state.
+#[derive(Default)]
+struct Loader {
+    /// The last key that has been sent.
+    cursor: Option<Key>,
+    /// The changes to those keys since the last page.
+    missed: Vec<Arc<HolderChange>>,
+}
+
 struct Topic {
     pattern: KeyPattern,
     registry: Arc<Mutex<WatchRegistry>>,
     /// By connection ID.
     watchers: BTreeMap<u64, Watcher>,
+    /// By connection ID.
+    loaders: BTreeMap<u64, Loader>,
     /// The changes of the message that is being sent. A topic is in [`Topics::ready`] while it has
     /// changes here or in `backlog`.
     sending: Vec<Arc<HolderChange>>,
@@ -81,6 +94,11 @@ impl Topic {
     }
 
     fn push(&mut self, change: &Arc<HolderChange>) {
+        for Loader { cursor, missed } in self.loaders.values_mut() {
+            if Some(&change.key) <= cursor.as_ref() && missed.len() <= BACKLOG_MAX {
+                missed.push(change.clone());
+            }
+        }
         // A reader of one key needs only its latest state.
         if matches!(self.pattern, KeyPattern::Key(_)) && self.backlog.len() >= PENDING_MAX {
             self.backlog.pop_back();
@@ -137,7 +155,7 @@ impl Watcher {
         lost: u64,
     ) -> std::result::Result<(), String> {
         if self.floor < lost {
-            return Err("the watched keys change faster than this member can report".to_owned());
+            return Err(TOO_FAST.to_owned());
         }
         if !Arc::ptr_eq(&self.acl, acl) {
             let allowed = acl.check_watch(certified_name(&self.connection), pattern);
@@ -180,7 +198,8 @@ impl Topics {
         let Some(Some(shared)) = self.by_pattern.get(pattern).cloned() else { return };
         let mut topic = lock(&shared);
         topic.watchers.remove(&id);
-        if topic.watchers.is_empty() {
+        topic.loaders.remove(&id);
+        if topic.watchers.is_empty() && topic.loaders.is_empty() {
             lock(&topic.registry).remove(pattern);
             topic.backlog.clear();
             self.by_pattern.remove(pattern);
@@ -192,23 +211,22 @@ impl Topics {
 pub(super) struct ClientWatches(Arc<Mutex<Topics>>);
 
 impl ClientWatches {
-    /// Starts a watch that `acl` allows: sends the current state of the matching keys, then streams
-    /// their changes. Call this on the consensus thread, so that no entry is applied meanwhile.
+    /// Starts or restarts a watch that `acl` allows, and sends its first page. Returns whether the
+    /// caller must go on with [`ClientWatches::send_page`].
     ///
     /// # Errors
-    /// [`Status::Limit`], or the error that stopped the member. The connection's previous watch on
-    /// this pattern then continues.
+    /// [`Status::Limit`], or the error that stopped the member.
     pub fn start(
         &self,
         connection: &Connection,
-        pattern: KeyPattern,
+        pattern: &KeyPattern,
         acl: Arc<AclTable>,
         member: &ConsensusHandle,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let is_full = lock(&self.0)
             .by_connection
             .get(&connection.id())
-            .is_some_and(|(_, own)| own.len() >= PATTERNS_MAX && !own.contains(&pattern));
+            .is_some_and(|(_, own)| own.len() >= PATTERNS_MAX && !own.contains(pattern));
         if is_full {
             return Err(Error::new(
                 Status::Limit,
@@ -219,44 +237,75 @@ impl ClientWatches {
             ));
         }
         let registry = member.watch_registry()?;
-        let (start, next) =
-            member.read_local(|ledger| ledger.watch_page(&lock(&registry), &pattern, None))?;
-        if next.is_some() {
-            let text = format!(
-                "cannot watch the prefix from a client: more than {WATCH_PAGE_KEYS} matching \
-                 locks are held, or they take more than {WATCH_PAGE_BYTES} bytes; watch a longer \
-                 prefix"
-            );
-            return Err(Error::new(Status::Limit, text));
-        }
-        // One message is sent even if the state is empty.
-        let (mut changes, mut is_last) = (start.changes.into_iter(), false);
-        while !is_last {
-            let chunk = changes.by_ref().take(CHANGES_PER_MESSAGE).collect();
-            is_last = changes.len() == 0;
-            send(
-                connection,
-                &encode(SessionEvent::WatchInitialState(pattern.clone(), chunk, is_last)),
-            );
-        }
         let mut topics = lock(&self.0);
-        let topic = topics.by_pattern.get_or_default(&pattern).get_or_insert_with(|| {
-            lock(&registry).add(&pattern);
+        let own = topics.by_connection.entry(connection.id());
+        own.or_insert_with(|| (connection.clone(), HashSet::new())).1.insert(pattern.clone());
+        let topic = topics.by_pattern.get_or_default(pattern).get_or_insert_with(|| {
+            lock(&registry).add(pattern);
             Arc::new(Mutex::new(Topic {
                 pattern: pattern.clone(),
                 registry,
                 watchers: BTreeMap::new(),
+                loaders: BTreeMap::new(),
                 sending: Vec::new(),
                 next_watcher: 0,
                 backlog: VecDeque::new(),
                 lost: 0,
             }))
         });
-        let watcher = Watcher { connection: connection.clone(), floor: start.floor, acl };
-        lock(topic).watchers.insert(connection.id(), watcher);
-        let own = topics.by_connection.entry(connection.id());
-        own.or_insert_with(|| (connection.clone(), HashSet::new())).1.insert(pattern);
-        Ok(())
+        let mut topic = lock(topic);
+        // The state that is on its way will be current when it is complete.
+        if topic.loaders.contains_key(&connection.id()) {
+            return Ok(false);
+        }
+        topic.watchers.remove(&connection.id());
+        topic.loaders.insert(connection.id(), Loader::default());
+        drop(topic);
+        drop(topics);
+        self.send_page(connection, pattern, acl, member)
+    }
+
+    /// Sends the next page of an initial state, and returns whether more remain. Call this on the
+    /// consensus thread, so that no entry is applied meanwhile.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] if the watch has fallen behind, or the error that stopped the
+    /// member. The caller must close the connection, because its client has a partial state.
+    pub fn send_page(
+        &self,
+        connection: &Connection,
+        pattern: &KeyPattern,
+        acl: Arc<AclTable>,
+        member: &ConsensusHandle,
+    ) -> Result<bool> {
+        let topic = lock(&self.0).by_pattern.get(pattern).cloned().flatten();
+        let loader = topic.as_ref().and_then(|t| lock(t).loaders.remove(&connection.id()));
+        let Some((topic, Loader { cursor, missed })) = topic.zip(loader) else { return Ok(false) };
+        if missed.len() > BACKLOG_MAX {
+            return Err(Error::new(Status::Unavailable, TOO_FAST));
+        }
+        let registry = member.watch_registry()?;
+        let (page, cursor) = member
+            .read_local(|ledger| ledger.watch_page(&lock(&registry), pattern, cursor.as_ref()))?;
+        let missed = missed.iter().map(|change| HolderChange::clone(change));
+        let mut changes = missed.chain(page.changes).peekable();
+        // One message is sent even if the state is empty.
+        loop {
+            let chunk = changes.by_ref().take(CHANGES_PER_MESSAGE).collect();
+            let is_last = changes.peek().is_none() && cursor.is_none();
+            let event = SessionEvent::WatchInitialState(pattern.clone(), chunk, is_last);
+            send(connection, &encode(event));
+            if changes.peek().is_none() {
+                break;
+            }
+        }
+        if cursor.is_some() {
+            lock(&topic).loaders.insert(connection.id(), Loader { cursor, missed: Vec::new() });
+            return Ok(true);
+        }
+        let watcher = Watcher { connection: connection.clone(), floor: page.floor, acl };
+        lock(&topic).watchers.insert(connection.id(), watcher);
+        Ok(false)
     }
 
     /// Queues the changes among an entry's events, and starts to send them. `acl` is the effective
@@ -283,9 +332,15 @@ impl ClientWatches {
         }
     }
 
-    /// Cancels the connection's watch on a pattern.
+    /// Cancels the connection's watch on a pattern, unless it is loading: the client would join a
+    /// partial state to the next one. The client cancels again when the state is complete.
     pub fn cancel(&self, connection: &Connection, pattern: &KeyPattern) {
         let mut topics = lock(&self.0);
+        if let Some(Some(topic)) = topics.by_pattern.get(pattern)
+            && lock(topic).loaders.contains_key(&connection.id())
+        {
+            return;
+        }
         if topics.by_connection.get_mut(&connection.id()).is_some_and(|own| own.1.remove(pattern)) {
             topics.remove_watcher(connection.id(), pattern);
         }
