@@ -5,32 +5,50 @@
 //! that mutex. Only one thread flushes the outbox at a time, so a callback can call back into the
 //! engine without deadlock or reordering.
 //!
+//! A thread that flushes also delivers what others add meanwhile. Once it has a long turn behind or
+//! ahead of it, those others wait for it. Otherwise the turn and the outbox could grow without end.
+//!
 //! While the request waits for a lock, its completion is *parked* here until an event ends the
 //! wait.
 
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
+use crate::base::timekeeping::is_timing_critical;
 use crate::base::{Error, Result};
 use crate::ledger::{Event, Outcome};
 
 use super::watches::KeyWatches;
 use super::{Completion, EventSink, SessionRequestId};
 
+/// The number of items in one turn at which other threads start to wait.
+const TURN_ITEMS_MAX: usize = 1_024;
+/// Bounds that wait, in case a callback is blocked by a thread that waits.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(100);
+
+thread_local! {
+    /// Set while this thread flushes an outbox, so that a callback does not wait for itself.
+    static IS_FLUSHING: Cell<bool> = const { Cell::new(false) };
+}
+
 pub(crate) struct OutcomeDelivery {
     sink: Arc<dyn EventSink>,
     /// Completions of requests that are waiting for a lock.
     parked: Mutex<HashMap<SessionRequestId, Vec<Completion>>>,
     outbox: Mutex<Outbox>,
+    /// Notified at the end of a turn of more than [`TURN_ITEMS_MAX`] items.
+    long_turn_ended: Condvar,
     watches: Arc<KeyWatches>,
 }
 
 #[derive(Default)]
 struct Outbox {
     items: VecDeque<OutboxItem>,
-    /// Set while a thread is flushing the outbox. That thread also delivers newly added items.
-    is_flushing: bool,
+    /// While a thread is flushing the outbox, the number of items that it has taken in this turn.
+    turn: Option<usize>,
 }
 
 enum OutboxItem {
@@ -44,6 +62,7 @@ impl OutcomeDelivery {
             sink,
             parked: Mutex::default(),
             outbox: Mutex::default(),
+            long_turn_ended: Condvar::default(),
             watches: Arc::new(KeyWatches::default()),
         }
     }
@@ -136,18 +155,20 @@ impl OutcomeDelivery {
         );
     }
 
-    /// Flushes the outbox. Returns immediately if another thread, or an outer call on this thread,
-    /// is already flushing it.
+    /// Flushes the outbox, unless another thread or an outer call on this thread is doing so.
     pub(crate) fn deliver(&self) {
         let mut outbox = lock(&self.outbox);
-        if outbox.is_flushing {
+        if let Some(taken) = outbox.turn {
+            let is_long = taken + outbox.items.len() > TURN_ITEMS_MAX;
+            if is_long && !IS_FLUSHING.get() && !is_timing_critical() {
+                self.long_turn_ended.wait(outbox, TURN_WAIT_MAX);
+            }
             return;
         }
-        outbox.is_flushing = true;
+        outbox.turn = Some(0);
         drop(outbox);
-        let _guard = DeliveryGuard(self);
-        loop {
-            let Some(item) = lock(&self.outbox).pop() else { return };
+        let _guard = DeliveryGuard { delivery: self, was_flushing: IS_FLUSHING.replace(true) };
+        while let Some(item) = self.pop() {
             match item {
                 OutboxItem::Event(Event::Changed(change)) => self.watches.feed(&change),
                 OutboxItem::Event(event) => self.sink.event(event),
@@ -155,25 +176,31 @@ impl OutcomeDelivery {
             }
         }
     }
-}
 
-impl Outbox {
-    /// Pops the next item, or clears `is_flushing` if the outbox is empty. Doing both under one
-    /// mutex ensures that no item is added after the last check and left undelivered.
-    fn pop(&mut self) -> Option<OutboxItem> {
-        let item = self.items.pop_front();
-        self.is_flushing = item.is_some();
+    /// Pops the next item, or ends the turn if the outbox is empty. Doing both under one mutex
+    /// ensures that no item is added after the last check and left undelivered.
+    fn pop(&self) -> Option<OutboxItem> {
+        let mut outbox = lock(&self.outbox);
+        let (item, taken) = (outbox.items.pop_front(), outbox.turn.unwrap_or(0));
+        outbox.turn = item.is_some().then_some(taken + 1);
+        if item.is_none() && taken > TURN_ITEMS_MAX {
+            self.long_turn_ended.notify_all();
+        }
         item
     }
 }
 
-/// Clears `is_flushing` if a callback panics. Otherwise no later item would be delivered.
-struct DeliveryGuard<'a>(&'a OutcomeDelivery);
+/// Ends the turn if a callback panics. Otherwise no later item would be delivered.
+struct DeliveryGuard<'a> {
+    delivery: &'a OutcomeDelivery,
+    was_flushing: bool,
+}
 
 impl Drop for DeliveryGuard<'_> {
     fn drop(&mut self) {
+        IS_FLUSHING.set(self.was_flushing);
         if std::thread::panicking() {
-            lock(&self.0.outbox).is_flushing = false;
+            lock(&self.delivery.outbox).turn = None;
         }
     }
 }
