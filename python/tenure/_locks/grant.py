@@ -40,7 +40,7 @@ from tenure.errors import (
 from tenure.types import Duration, Key
 
 _MAX_RECENT_LOSSES = 4096
-"""Number of recent loss reasons kept, for a ``Lost`` that starts watching after the loss."""
+"""Number of losses that are remembered although their grants are gone, or not yet there."""
 
 
 class BaseNode(NonCopyable):
@@ -153,6 +153,7 @@ class LossTracker:
     def __init__(self) -> None:
         self._watchers: dict[int, list[Lost]] = {}
         self._recent: dict[int, str] = {}
+        self._capacity = 2 * _MAX_RECENT_LOSSES
         self._closed = False
 
     def watch(self, token: int, lost: Lost) -> str | None:
@@ -179,14 +180,27 @@ class LossTracker:
     def report(self, token: int, reason: str) -> None:
         """Reports the loss of a grant. Call it on the inbox thread."""
         self._recent[token] = reason
-        if len(self._recent) > _MAX_RECENT_LOSSES:
-            del self._recent[next(iter(self._recent))]
+        if len(self._recent) > self._capacity:
+            self._forget_old_losses()
         for lost in self._watchers.pop(token, ()):
             try:
                 lost._set(reason)
             except BaseException as error:
                 # The remaining callbacks must run even if one calls sys.exit().
                 log(logging.ERROR, "a lock loss callback failed", error=error)
+
+    def reason(self, token: int) -> str | None:
+        """Returns why an unreleased grant was lost, if that has been reported."""
+        return self._recent.get(token)
+
+    def _forget_old_losses(self) -> None:
+        """Keeps the latest losses, and those that the application can still ask about."""
+        grants = [ref() for ref in _roots.copy() if isinstance(ref, weakref.ref)]
+        kept = {grant._token for grant in grants if grant is not None}
+        kept.update(list(self._recent)[-_MAX_RECENT_LOSSES:])
+        self._recent = {token: why for token, why in self._recent.items() if token in kept}
+        # The next pass comes only after enough losses to pay for it.
+        self._capacity = len(self._recent) + max(len(grants), _MAX_RECENT_LOSSES)
 
     def close(self) -> None:
         """Reports every watched grant as lost. Call it on the inbox thread."""
@@ -389,8 +403,7 @@ class BaseGrant(NonCopyable):
         """Seconds until the grant expires, according to the holder's local deadline.
 
         It is 0 if the grant was lost or released, its session was closed, or the time cannot be
-        determined. Reading the property sends no network request. For a ``renew="manual"`` grant on
-        an in-memory node, it queries the ledger in this process.
+        determined. Reading the property sends no network request.
         """
         remaining = 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
         if remaining <= 0 and not self._released:
@@ -426,7 +439,8 @@ class BaseGrant(NonCopyable):
         """Returns why the lock was lost, if that is known. Never blocks."""
         if self._lost is not None and self._lost._reason is not None:
             return self._lost._reason
-        reason = self._owner._core.loss_reason(self._token)
+        owner = self._owner
+        reason = owner._core.loss_reason(self._token) or owner._node._losses.reason(self._token)
         if reason is not None:
             return LossReason(reason)
         if self._lost is not None and self._lost._seen:
@@ -570,7 +584,8 @@ class Grant(BaseGrant):
         """Extends the grant to ``ttl`` from now and returns the remaining seconds.
 
         ``ttl`` defaults to the TTL used to acquire the lock. Only grants with ``renew="manual"``
-        need this. Raises ``NotHolderError`` or ``ExpiredError`` if the lock was lost.
+        need this: an automatic grant keeps its own TTL, whatever ``ttl`` says. Raises
+        ``NotHolderError`` or ``ExpiredError`` if the lock was lost.
         """
         with self._operation("renew"):
             return self._owner._core.renew(
