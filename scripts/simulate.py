@@ -62,6 +62,7 @@ SIMULATORS = {
     ),
     "clock-drift": Simulator("sim::runs::unbounded_clock_drift", 10),
     "restarts": Simulator("sim::runs::single_member_restarts_faster_than_leases_expire", 50),
+    "sessions": Simulator("sim::sessions::holders_keep_what_they_were_promised", 2_000, 3),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions", 500),
     "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported", 400, 2),
 }

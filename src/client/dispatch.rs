@@ -117,10 +117,14 @@ impl OperationQueue {
     /// deduplicate retries. Numbers must be assigned in send order.
     pub fn assign_seq(&mut self, request: &mut Request) {
         if request.session.0 != 0 && !request.is_idempotent() {
-            let last = self.last_seq.entry(request.session).or_default();
-            *last += 1;
-            request.seq = *last;
+            request.seq = self.next_seq(request.session);
         }
+    }
+
+    pub fn next_seq(&mut self, session: SessionId) -> u64 {
+        let last = self.last_seq.entry(session).or_default();
+        *last += 1;
+        *last
     }
 }
 

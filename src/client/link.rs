@@ -309,6 +309,11 @@ impl ClusterLink {
         done(request, Err(rejection));
     }
 
+    /// Reserves a sequence number for an operation that the caller is about to submit.
+    pub fn next_seq(&self, session: SessionId) -> u64 {
+        self.dispatcher.queue().next_seq(session)
+    }
+
     /// Discards the counter that numbers a session's operations. Call this after the session has
     /// closed or expired.
     pub fn forget_session(&self, session: SessionId) {

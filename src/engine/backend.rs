@@ -89,6 +89,12 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         receive(&receiver)?
     }
 
+    /// Returns an unused value for [`Request::seq`], or 0 if this backend neither repeats nor
+    /// reorders requests.
+    fn next_seq(&self, _session: SessionId) -> u64 {
+        0
+    }
+
     /// Expires the sessions, grants and waits that are due, up to a limit per call. The Raft and
     /// client engines expire nothing here, because the Raft leader drives expiry through the log.
     fn tick(&self) -> Result<()> {
@@ -276,14 +282,14 @@ impl Engine {
         (**self).query_linearizable_async(query, exactly_once(done));
     }
 
-    /// Executes an operation without a sequence number, so retries are not deduplicated.
+    /// Executes an operation that may safely arrive late; see [`Op::overwrites`].
     pub(crate) fn execute_op(&self, session: SessionId, op: impl Into<Op>) -> Result<Outcome> {
-        self.execute(&Request { session, seq: 0, op: op.into() })
+        self.execute(&unordered(session, op.into()))
     }
 
     /// Non-blocking form of [`Engine::execute_op`].
     pub(crate) fn submit_op(&self, session: SessionId, op: impl Into<Op>, done: Completion) {
-        self.submit(&Request { session, seq: 0, op: op.into() }, done);
+        self.submit(&unordered(session, op.into()), done);
     }
 
     /// Returns whether this node is a client of a cluster, and so has no copy of the ledger.
@@ -325,6 +331,11 @@ impl Engine {
             )),
         }
     }
+}
+
+fn unordered(session: SessionId, op: Op) -> Request {
+    debug_assert!(!op.overwrites(), "a late {op:?} could undo a later request");
+    Request { session, seq: 0, op }
 }
 
 /// Reads a node's applied state without contacting a quorum. Results may be stale.

@@ -19,9 +19,6 @@ use super::{
     Backend, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead, SessionRequestId,
 };
 
-/// The number of locks that [`Op::ReleaseAll`] releases before it lets other calls through.
-const RELEASES_PER_ENTRY: usize = 512;
-
 /// A ledger in this process's memory. All methods may be called from any thread.
 ///
 /// A member's ledger clock moves only with log entries, and by a limited step. Here, every call
@@ -176,11 +173,9 @@ impl MemoryEngine {
     /// Executes one request. If it must wait for a lock, calls `park` to register its completion.
     /// The ledger is still locked during that call, so the wait cannot end before that.
     fn run(&self, request: &Request, park: impl FnOnce(SessionRequestId)) -> Result<Outcome> {
-        match request.op {
-            // Components rely on the validation that the other engines run before they log.
-            Op::Component(_) => request.check()?,
-            Op::ReleaseAll => return self.release_all(request),
-            _ => {}
+        // Components rely on the validation that the other engines run before they log.
+        if matches!(request.op, Op::Component(_)) {
+            request.check()?;
         }
         let audited = request.audited(|| CommandSource::local("this process"));
         self.apply(vec![audited.unwrap_or_else(|| request.clone())], |outcomes| {
@@ -190,25 +185,6 @@ impl MemoryEngine {
                 park(SessionRequestId { session: request.session, req: *req });
             }
             outcomes[0]
-        })
-    }
-
-    /// A session can hold millions of locks, and renewals must not wait for all of their releases.
-    fn release_all(&self, request: &Request) -> Result<Outcome> {
-        let (session, mut released) = (request.session, 0);
-        let first_grants = Query::Held { session, limit: RELEASES_PER_ENTRY as u64 };
-        while let QueryResult::Held(grants) = self.query(first_grants.clone())?
-            && grants.len() == RELEASES_PER_ENTRY
-        {
-            let ops = grants.into_iter().map(|g| Op::Release { key: g.key, token: g.token });
-            let requests = ops.map(|op| Request { session, seq: 0, op }).collect();
-            released += self.apply(requests, |outcomes| {
-                outcomes.iter().filter(|outcome| **outcome == Outcome::Released).count() as u64
-            })?;
-        }
-        self.apply(vec![request.clone()], |outcomes| match outcomes[0] {
-            Outcome::ReleasedMany { count } => Outcome::ReleasedMany { count: count + released },
-            other => other,
         })
     }
 

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::base::interrupt::{self, receive};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{
-    Clock, CollectTree, Error, Key, LedgerLimit, NodeId, Result, Rng, Status, SystemRng,
+    Clock, CollectTree, Error, Key, LedgerLimit, NodeId, Result, Rng, SessionId, Status, SystemRng,
 };
 use crate::consensus::{
     self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
@@ -250,6 +251,8 @@ pub struct RaftEngine {
     sync_times: Arc<SyncTimes>,
     cluster: String,
     peer_network: Arc<OnceLock<Arc<PeerNetwork>>>,
+    /// Shared by all sessions, which need their numbers only to rise.
+    last_seq: AtomicU64,
     /// Keeps the directory locked until the engine is closed. `None` in a simulation.
     dir: Mutex<Option<DataDir>>,
 }
@@ -458,6 +461,7 @@ impl RaftEngine {
             sync_times,
             cluster,
             peer_network: network_cell,
+            last_seq: AtomicU64::new(0),
             dir,
         };
         if kind == EngineKind::Standalone {
@@ -550,6 +554,7 @@ impl RaftEngine {
             sync_times,
             cluster: "sim".to_owned(),
             peer_network: Arc::default(),
+            last_seq: AtomicU64::new(0),
             dir: Mutex::default(),
         })
     }
@@ -647,6 +652,10 @@ impl Backend for RaftEngine {
                 }
             }),
         );
+    }
+
+    fn next_seq(&self, _session: SessionId) -> u64 {
+        self.last_seq.fetch_add(1, Relaxed) + 1
     }
 
     fn query_linearizable_async(&self, query: Query, done: super::QueryCompletion) {

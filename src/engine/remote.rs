@@ -622,6 +622,10 @@ impl Backend for ClientEngine {
         );
     }
 
+    fn next_seq(&self, session: SessionId) -> u64 {
+        self.link.next_seq(session)
+    }
+
     fn link_error(&self) -> Option<Error> {
         self.link.error()
     }

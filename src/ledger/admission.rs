@@ -82,6 +82,32 @@ impl Op {
         }
     }
 
+    /// Returns whether the operation replaces a value that its sender may replace again, so that
+    /// a delayed copy could undo a later request. The other operations name what they end, such as
+    /// a token, or carry their own order.
+    pub fn overwrites(&self) -> bool {
+        match self {
+            Op::Renew { .. } | Op::Annotate { .. } => true,
+            Op::Component(op) => op.overwrites(),
+            Op::Client(client) => client.op.overwrites(),
+            Op::Audited(audited) => audited.to_op().overwrites(),
+            Op::OpenSession { .. }
+            | Op::RenewSession
+            | Op::CloseSession
+            | Op::Acquire { .. }
+            | Op::AcquireAll { .. }
+            | Op::Cancel { .. }
+            | Op::Release { .. }
+            | Op::ReleaseAll
+            | Op::ForceRelease { .. }
+            | Op::Tick
+            | Op::Revoke { .. }
+            | Op::TakeOver { .. }
+            | Op::HandOver { .. }
+            | Op::EndSessions { .. } => false,
+        }
+    }
+
     /// Returns the feature level that introduced the operation. The match has no wildcard, so
     /// that a new operation must state its level.
     pub fn feature_level(&self) -> FeatureLevel {

@@ -62,6 +62,11 @@ pub trait Component: Send {
     where
         Self: Sized;
 
+    /// See [`super::Op::overwrites`].
+    fn overwrites(op: &Self::Op) -> bool
+    where
+        Self: Sized;
+
     /// Returns whether the operation can make the state larger. Such operations are rejected while
     /// disk space is low.
     fn grows_state(_op: &Self::Op) -> bool

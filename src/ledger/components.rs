@@ -163,6 +163,13 @@ macro_rules! components {
                 }
             }
 
+            /// Dispatches to [`Component::overwrites`].
+            pub(super) fn overwrites(&self) -> bool {
+                match self {
+                    $(ComponentOp::$name(op) => <$state>::overwrites(op),)*
+                }
+            }
+
             /// Dispatches to [`Component::required_lock`].
             pub(super) fn required_lock(&self) -> Option<&RequiredLock> {
                 match self {

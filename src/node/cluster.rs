@@ -186,7 +186,7 @@ impl Node {
             member.check_new_acl(text)?;
         }
         let op = AclOp::Set(text.to_owned());
-        match self.0.context.engine.execute_op(SessionId(0), op)? {
+        match self.0.session.command(op)? {
             Outcome::Component(ComponentOutcome::Acl(AclOutcome::Set)) => Ok(()),
             other => Err(super::convert::unexpected(other)),
         }
@@ -229,7 +229,7 @@ impl Node {
             GossipKeyChange::Rotate => GossipKeyOp::Rotate(context.gossip_secret()?),
         };
         let op = GossipOp::Keys(op);
-        match context.engine.execute_op(SessionId(0), op)? {
+        match self.0.session.command(op)? {
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Key(id))) => Ok(id),
             Outcome::Component(ComponentOutcome::Gossip(GossipOutcome::Rejected(rejection))) => {
                 Err(match rejection {

@@ -10,17 +10,6 @@ use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitAbortReason};
 
-/// Validates the options and returns whether they require the session to track the grant's deadline
-/// locally. If the ledger is in another process, the session may have to track the deadline
-/// regardless of the options (see `Session::is_tracked`).
-#[inline]
-pub(super) fn needs_tracking(terms: &LockTerms<'_>) -> Result<bool> {
-    terms.check()?;
-    // A nonzero `owner` makes the lock reentrant. The reentrancy count is stored with the tracked
-    // grant, so such a lock needs tracking.
-    Ok(terms.renew != Renew::Manual || terms.owner != 0)
-}
-
 pub(super) fn parse_keys(keys: &[&[u8]]) -> Result<Vec<Key>> {
     if keys.is_empty() {
         return Err(Error::invalid("keys", "must not be empty"));
@@ -29,15 +18,20 @@ pub(super) fn parse_keys(keys: &[&[u8]]) -> Result<Vec<Key>> {
 }
 
 #[inline]
+pub(super) fn renewal_mode(renew: Renew) -> ledger::RenewalMode {
+    match renew {
+        Renew::Auto => ledger::RenewalMode::Session,
+        Renew::Manual => ledger::RenewalMode::Manual,
+        Renew::UntilConfirmed => ledger::RenewalMode::Gate,
+    }
+}
+
+#[inline]
 pub(super) fn lock_spec(terms: &LockTerms<'_>) -> Spec {
     Spec {
         mode: terms.mode,
         ttl_ms: terms.ttl_ms as u32,
-        renew: match terms.renew {
-            Renew::Auto => ledger::RenewalMode::Session,
-            Renew::Manual => ledger::RenewalMode::Manual,
-            Renew::UntilConfirmed => ledger::RenewalMode::Gate,
-        },
+        renew: renewal_mode(terms.renew),
         lock_delay_ms: terms.lock_delay_ms as u32,
         // Fast path: `to_vec` costs function calls even for an empty slice.
         metadata: if terms.metadata.is_empty() { Vec::new() } else { terms.metadata.to_vec() },

@@ -3,7 +3,7 @@
 //! A session has two identifiers. Its *serial number* is local to the node and never changes. Its
 //! *session ID* comes from the ledger, and changes when the session expires and is reopened.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
@@ -260,10 +260,6 @@ impl SessionObserver for NodeCore {
 
     fn release_gate_lease(&self, token: Token) {
         self.gates.close_and_release(token);
-    }
-
-    fn gate_lease_tokens(&self, session: SessionId) -> Option<HashSet<Token>> {
-        self.gates.leases(session)
     }
 
     fn is_watchdog_expired(&self, session: SessionId) -> bool {

@@ -25,7 +25,7 @@ use super::session::{Grant, Session};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
 use crate::ledger::{
-    self, ComponentOutcome, IssuedLeaseOp, IssuedLeaseOutcome, Outcome, RequiredLock,
+    self, ComponentOutcome, IssuedLeaseOp, IssuedLeaseOutcome, Op, Outcome, RequiredLock,
 };
 
 /// A lease grant to send to the holder, which passes it to [`super::Gate::heartbeat`].
@@ -136,7 +136,13 @@ impl Granter {
             SessionId(0) => return Err(self.fenced_error(Token(0))),
             id => id,
         };
-        match self.session.context.engine.execute_op(session, op)? {
+        let op = Op::from(op);
+        let outcome = if op.overwrites() {
+            self.session.overwrite(session, op)
+        } else {
+            self.session.context.engine.execute_op(session, op)
+        };
+        match outcome? {
             Outcome::Component(ComponentOutcome::IssuedLeases(
                 IssuedLeaseOutcome::NotGranter { current },
             )) => Err(self.fenced_error(current)),

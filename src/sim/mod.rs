@@ -32,6 +32,7 @@
 //! | [`deployment`] | replica groups and clients with default settings, under permanent faults |
 //! | [`runs`] | test entry points and seeds |
 //! | [`replication`] | separate simulation of replica groups and shards |
+//! | [`sessions`] | separate simulation of sessions whose requests are late or repeated |
 //! | [`catalog`] | separate simulation of schema changes and catalog leases |
 //! | [`world`], [`counts`], [`trace`] | shared state, coverage counters and the trace hash |
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
@@ -54,6 +55,7 @@ mod restarts;
 mod runs;
 mod schedule_checks;
 mod seeding;
+mod sessions;
 mod tasks;
 mod trace;
 mod workload;

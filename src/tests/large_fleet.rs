@@ -22,7 +22,7 @@ fn metrics_count_the_unhealthy_groups_that_they_do_not_list() {
     // One server cannot have this many groups.
     let servers = ["s0", "s1"];
     let sessions = servers.map(|name| node.open_session(name, session_ttl).unwrap());
-    let execute = |op: ReplicationOp| engine.execute_op(sessions[0].id(), op).unwrap();
+    let execute = |op: ReplicationOp| sessions[0].command(op).unwrap();
     // The servers never report a position, so no group elects a primary.
     let host = HostSpec { modes: ReplicationMode::ALL.to_vec(), ..HostSpec::default() };
     let spec = NodeSpec { hosts: vec![host], session_ttl, ..NodeSpec::default() };

@@ -167,18 +167,6 @@ fn idle_minute_makes_a_lock_expire_neither_early_nor_late() {
     }
 }
 
-#[test]
-fn release_all_counts_the_locks_of_every_batch() {
-    let (engine, _, _) = engine();
-    let session = open(&engine, 1, 10_000);
-    for n in 0..1_500 {
-        token(engine.try_acquire(session, &key(&format!("k{n}")), &Spec::default(), n).unwrap());
-    }
-    let outcome = engine.execute(&request(session, Op::ReleaseAll)).unwrap();
-    assert_eq!(outcome, Outcome::ReleasedMany { count: 1_500 });
-    assert_eq!(engine.counts().unwrap().locks, 0);
-}
-
 /// A small table sorts its keys for each query, and a large one has an index.
 #[test]
 fn locks_are_listed_in_order_at_any_size() {

@@ -82,6 +82,10 @@ impl Component for Acl {
         true
     }
 
+    fn overwrites(op: &AclOp) -> bool {
+        matches!(op, AclOp::Set(_))
+    }
+
     fn cost(&self, _: &AclOp) -> Duration {
         // The groups and the schedules are updated too.
         ENTRY_BUDGET

@@ -498,6 +498,11 @@ impl Component for CatalogState {
         true
     }
 
+    fn overwrites(_: &CatalogOp) -> bool {
+        // A commit names the versions that it expects, and a report is numbered.
+        false
+    }
+
     fn grows_state(op: &CatalogOp) -> bool {
         let grows = |step: &CatalogStep| match step {
             CatalogStep::Create { .. } | CatalogStep::Alter { .. } => true,

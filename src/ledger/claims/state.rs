@@ -137,6 +137,10 @@ impl Component for Claims {
         true
     }
 
+    fn overwrites(_: &ClaimOp) -> bool {
+        false
+    }
+
     // Claims are allowed while disk space is low, because the job may be the one that frees space.
     fn grows_state(_: &ClaimOp) -> bool {
         false

@@ -194,6 +194,11 @@ impl Component for GateCampaigns {
         true
     }
 
+    fn overwrites(_: &GateOp) -> bool {
+        // A record is numbered.
+        false
+    }
+
     fn grows_state(op: &GateOp) -> bool {
         matches!(op, GateOp::Campaign { .. })
     }

@@ -121,6 +121,10 @@ impl Component for GossipRegistry {
         true
     }
 
+    fn overwrites(op: &GossipOp) -> bool {
+        matches!(op, GossipOp::Keys(_))
+    }
+
     fn cost(&self, _: &GossipOp) -> Duration {
         Duration::from_micros(50)
     }

@@ -162,6 +162,10 @@ impl Component for History {
         true
     }
 
+    fn overwrites(_: &HistoryOp) -> bool {
+        false
+    }
+
     fn cost(&self, _: &HistoryOp) -> Duration {
         Duration::from_micros(100)
     }

@@ -167,6 +167,10 @@ impl Component for IssuedLeases {
         false
     }
 
+    fn overwrites(op: &IssuedLeaseOp) -> bool {
+        matches!(op, IssuedLeaseOp::Promote { .. })
+    }
+
     fn grows_state(_: &IssuedLeaseOp) -> bool {
         false
     }

@@ -685,6 +685,10 @@ impl Component for ReplicationState {
         )
     }
 
+    fn overwrites(op: &ReplicationOp) -> bool {
+        matches!(op, ReplicationOp::Command { .. })
+    }
+
     fn grows_state(op: &ReplicationOp) -> bool {
         // Failover and work in progress must be able to finish even when disk space is low.
         match op {

@@ -29,6 +29,18 @@ impl Component for OrchestratorState {
         op.is_idempotent()
     }
 
+    fn overwrites(op: &OrchOp) -> bool {
+        matches!(
+            op,
+            OrchOp::Define { .. }
+                | OrchOp::Remove { .. }
+                | OrchOp::Pause { .. }
+                | OrchOp::Unpause { .. }
+                | OrchOp::Budget { .. }
+                | OrchOp::Reset { .. }
+        )
+    }
+
     fn grows_state(op: &OrchOp) -> bool {
         op.grows_state()
     }

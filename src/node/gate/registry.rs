@@ -3,7 +3,7 @@
 //! A gate stays registered until `Gate::close` shuts it down, whether or not the gate is admitting
 //! writes.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Instant;
 
@@ -142,13 +142,6 @@ impl GateRegistry {
         if self.belong_to(session) {
             self.iter().for_each(|gate| gate.clock_has_stepped());
         }
-    }
-
-    /// Returns the tokens of the session's gate leases, including the leases of gates that were
-    /// shut down but still have writes in flight. Returns `None` if the session has no gate.
-    pub(in crate::node) fn leases(&self, session: SessionId) -> Option<HashSet<Token>> {
-        let gate = self.iter().next().or_else(|| lock(&self.releasing).first().cloned())?;
-        gate.belongs_to(session).then(|| lock(&self.leases.0).keys().copied().collect())
     }
 
     /// Returns whether any gate of this session has timed out waiting for the host's watchdog ping.

@@ -21,9 +21,9 @@ use crate::base::completion::exactly_once;
 use crate::base::interrupt::{self, receive};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, KeyRef, Moment, Result, SessionId, Status, Token};
-use crate::ledger::{Op, Outcome, RenewalMode, Request};
+use crate::ledger::{Op, Outcome, RenewalMode, Request, Spec};
 use crate::node::convert::{
-    TokenSlot, granted_token, lock_spec, needs_tracking, parse_keys, unexpected,
+    TokenSlot, granted_token, lock_spec, parse_keys, renewal_mode, unexpected,
 };
 use crate::node::delivery::check_may_block;
 use crate::node::options::{LockOptions, LockTerms, Renew, not_reentrant};
@@ -63,11 +63,13 @@ pub(super) struct AcquireRequest {
 }
 
 impl AcquireRequest {
+    fn renewal_mode(&self) -> RenewalMode {
+        if self.for_gate { RenewalMode::Gate } else { renewal_mode(self.options.renew) }
+    }
+
     pub(super) fn op(&self, keys: Vec<Key>, wait_ms: Option<u64>) -> Op {
-        let (mut spec, ledger_id) = (lock_spec(&self.options.terms()), self.open.id);
-        if self.for_gate {
-            spec.renew = RenewalMode::Gate;
-        }
+        let spec = Spec { renew: self.renewal_mode(), ..lock_spec(&self.options.terms()) };
+        let ledger_id = self.open.id;
         match <[Key; 1]>::try_from(keys) {
             Ok([key]) => Op::Acquire { key, spec, wait_ms, req: ledger_id },
             Err(keys) => Op::AcquireAll { keys, spec, wait_ms, req: ledger_id },
@@ -125,21 +127,22 @@ impl Session {
         let Some(engine) = self.context.engine.as_memory() else {
             return self.try_acquire_slow(session, key.to_key(), &(*terms).into());
         };
-        let tracked = needs_tracking(terms)?;
+        terms.check()?;
         // Avoid reading the clock if possible. If a grant is renewed automatically and its TTL is
         // at least the session's TTL, its lease can start at the last session renewal. The send
         // time of this request is then not needed.
         let shorter = terms.ttl_ms < u64::from(self.state.ttl_ms());
-        let sent = if tracked && (shorter || terms.renew == Renew::Manual) {
+        let sent = if shorter || terms.renew == Renew::Manual {
             self.context.now()
         } else {
             Moment::default()
         };
-        let outcome = engine.try_acquire(session, key, &lock_spec(terms), 0)?;
+        let spec = lock_spec(terms);
+        let outcome = engine.try_acquire(session, key, &spec, 0)?;
         let Outcome::Granted { token, .. } = outcome else {
             return self.not_granted(key.to_key(), terms, outcome);
         };
-        if tracked && !self.track(session, key.to_key(), token, terms, sent) {
+        if !self.track(session, key.to_key(), token, terms, spec.renew, sent) {
             self.check_not_closed()?;
             return Err(lost_before_delivery());
         }
@@ -169,15 +172,12 @@ impl Session {
         key: Key,
         options: &LockOptions,
     ) -> Result<Token> {
-        let tracked = self.is_tracked(options)?;
+        options.terms().check()?;
+        let spec = lock_spec(&options.terms());
+        let renew = spec.renew;
         let (sent, ledger_id) =
             (self.context.now(), self.state.next_request_id.fetch_add(1, SeqCst));
-        let op = Op::Acquire {
-            key: key.clone(),
-            spec: lock_spec(&options.terms()),
-            wait_ms: None,
-            req: ledger_id,
-        };
+        let op = Op::Acquire { key: key.clone(), spec, wait_ms: None, req: ledger_id };
         let open = self.state.begin_request(ledger_id);
         let response = self.context.engine.execute_op(session, op);
         if response.is_err() {
@@ -191,11 +191,8 @@ impl Session {
             return self.acquire_inherited(key, options);
         }
         let token = granted_token(outcome)?;
-        if !tracked {
-            return Ok(token);
-        }
         if self.is_fresh(&key, token, options, sent) {
-            if self.track(session, key.clone(), token, &options.terms(), sent) {
+            if self.track(session, key.clone(), token, &options.terms(), renew, sent) {
                 return Ok(token);
             }
             self.state.cancel_in_doubt(vec![key], ledger_id);
@@ -242,15 +239,6 @@ impl Session {
         })
     }
 
-    /// Returns whether the grant is tracked in the holder's view. A manually renewed grant needs no
-    /// tracking on an in-memory node, because its remaining time can then always be read from the
-    /// ledger.
-    fn is_tracked(&self, options: &LockOptions) -> Result<bool> {
-        Ok(needs_tracking(&options.terms())?
-            || self.context.engine.has_per_grant_deadlines()
-            || self.context.engine.outcome_may_be_unknown())
-    }
-
     /// Returns the start and the TTL, in ns, of the lease of a grant requested at `sent`.
     fn lease(
         &self,
@@ -275,11 +263,12 @@ impl Session {
         key: Key,
         token: Token,
         terms: &LockTerms<'_>,
+        renew: RenewalMode,
         sent: Moment,
     ) -> bool {
         let period = self.state.period_ns();
         let (start, ttl_ns) = self.lease(&key, token, terms, sent);
-        if !self.state.grants.add(key, token, ttl_ns, start, terms.renew != Renew::Manual) {
+        if !self.state.grants.add(key, token, ttl_ns, start, renew) {
             return false;
         }
         // Check the session ID after adding the grant. If the session has already ended, the grant
@@ -494,9 +483,7 @@ impl Session {
 
     /// Handles the ledger's response to a request.
     pub(super) fn handle_response(&self, acquire: AcquireRequest, result: Result<Token>) {
-        if let Ok(first) = result
-            && self.is_tracked(&acquire.options).unwrap_or(false)
-        {
+        if let Ok(first) = result {
             let (keys, cancelled) = self.pending_keys(acquire.caller_id);
             let fresh = |(key, token): (&Key, u64)| {
                 self.is_fresh(key, Token(token), &acquire.options, acquire.sent)
@@ -543,7 +530,9 @@ impl Session {
                 }
                 this.finish_refresh(&renewing, result);
             });
-            self.context.engine.submit_op(session, op, done);
+            // A retry must leave no copy behind that could undo a renewal by the caller.
+            let seq = if renews_session { 0 } else { self.context.engine.next_seq(session) };
+            self.context.engine.submit(&Request { session, seq, op }, done);
         }
     }
 
@@ -573,15 +562,14 @@ impl Session {
     /// Adds the request's grants to the holder's view. Adds none and returns false if any of them
     /// is already lost.
     fn track_all(&self, acquire: &AcquireRequest, keys: &[Key], first: Token) -> bool {
-        if !self.is_tracked(&acquire.options).unwrap_or(false) {
-            return true;
-        }
+        let renew = acquire.renewal_mode();
         let track = |(key, token): (&Key, u64)| {
             self.track(
                 acquire.session,
                 key.clone(),
                 Token(token),
                 &acquire.options.terms(),
+                renew,
                 acquire.sent,
             )
         };

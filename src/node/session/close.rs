@@ -8,8 +8,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::{AcquireId, Session};
-use crate::base::{Key, Result, SessionId, Token};
-use crate::engine::{Completion, LedgerReader};
+use crate::base::{Result, SessionId};
+use crate::engine::Completion;
 use crate::ledger::{Op, Outcome, Rejection};
 use crate::node::convert::unexpected;
 use crate::node::event::LossReason;
@@ -58,7 +58,7 @@ impl Session {
         state.notify(|node| node.session_closed(state));
         state.cancel_all();
         self.end_waits();
-        let grants = self.take_grants(id);
+        let grants = state.grants.take_all();
         for (key, token) in &grants {
             state.notify(|node| node.grant_lost(*token));
             state.report_loss(id, key.clone(), *token, LossReason::Closed);
@@ -67,9 +67,7 @@ impl Session {
             return None;
         }
         let held = grants.into_iter().map(|(key, _)| key).find(|key| !key.is_reserved());
-        let Some(key) = held.or_else(|| state.untracked_lock()) else {
-            return Some((id, Op::CloseSession));
-        };
+        let Some(key) = held else { return Some((id, Op::CloseSession)) };
         // Only in a cluster can another process be waiting.
         if self.context.engine.needs_quorum() {
             tracing::warn!(%key, "a lock is still held, and is left to expire; release it first");
@@ -83,21 +81,5 @@ impl Session {
         // This request has no effect. Waiting for it lets the earlier releases and cancellations
         // reach the ledger before the node stops.
         Some((id, Op::Cancel { keys: vec![key], req: self.next_request_id().0 }))
-    }
-
-    fn take_grants(&self, id: SessionId) -> Vec<(Key, Token)> {
-        let tracked = self.state.grants.take_all();
-        // An in-memory node does not track manually renewed grants.
-        if self.context.engine.as_memory().is_some()
-            && let Ok(held) = self.context.engine.held_by(id)
-        {
-            let mut all: Vec<_> = held.into_iter().map(|grant| (grant.key, grant.token)).collect();
-            all.retain(|(_, token)| !self.state.is_inherited(*token));
-            all.extend(tracked);
-            all.sort_unstable_by_key(|(_, token)| *token);
-            all.dedup();
-            return all;
-        }
-        tracked
     }
 }

@@ -30,11 +30,13 @@ use hashbrown::{HashMap, HashSet};
 use crate::base::clock::holder_ttl;
 use crate::base::sync::lock;
 use crate::base::{Key, Moment, Token, work};
+use crate::ledger::RenewalMode;
 
 struct TrackedGrant {
     key: Key,
     ttl_ns: u64,
     reentrancy: Option<Box<Reentrancy>>,
+    is_gate_lease: bool,
     warned: bool,
     start: LeaseStart,
     /// Set once the grant has expired in this view. No renewal can revive it.
@@ -141,7 +143,27 @@ struct QuietPeriod {
     min_ttl_ns: u64,
 }
 
+impl QuietPeriod {
+    /// Shortens the period so that it also holds for this lease.
+    fn cover(&mut self, ttl_ns: u64, start: LeaseStart) {
+        match start {
+            LeaseStart::Session { .. } => self.min_ttl_ns = self.min_ttl_ns.min(ttl_ns),
+            LeaseStart::Own(sent) => {
+                let remaining_ns = holder_ttl(ttl_ns).saturating_sub(sent.elapsed_ns(self.since));
+                self.own_ns = self.own_ns.min(remaining_ns.saturating_sub(ttl_ns / 3));
+            }
+        }
+    }
+}
+
 impl GrantTable {
+    /// Must be called for each new or changed lease.
+    fn cover(&mut self, ttl_ns: u64, start: LeaseStart) {
+        if let Some(quiet) = &mut self.quiet {
+            quiet.cover(ttl_ns, start);
+        }
+    }
+
     /// Returns whether no grant can be at risk or expired at `now`.
     fn is_quiet(&self, renewed: Moment, now: Moment) -> bool {
         self.grants.is_empty()
@@ -217,31 +239,28 @@ impl Grants {
         }
     }
 
-    /// Starts tracking a grant. If `auto_renewed` is set, the node renews the grant and warns the
-    /// host when the grant is at risk. Returns false and changes nothing if the grant is already
-    /// lost.
+    /// Starts tracking a grant. Unless it is renewed manually, the node renews the grant and warns
+    /// the host when the grant is at risk. Returns false and changes nothing if the grant is
+    /// already lost.
     pub(super) fn add(
         &self,
         key: Key,
         token: Token,
         ttl_ns: u64,
         start: LeaseStart,
-        auto_renewed: bool,
+        renew: RenewalMode,
     ) -> bool {
+        let auto_renewed = renew != RenewalMode::Manual;
         let mut stripe = self.stripe(token);
         if stripe.reported.contains(&token) || stripe.early_losses.contains(&token) {
             return false;
         }
-        match (&mut stripe.quiet, start) {
-            (Some(quiet), LeaseStart::Session { .. }) => {
-                quiet.min_ttl_ns = quiet.min_ttl_ns.min(ttl_ns);
-            }
-            (quiet, _) => *quiet = None,
-        }
+        stripe.cover(ttl_ns, start);
         let grant = TrackedGrant {
             key,
             ttl_ns,
             reentrancy: None,
+            is_gate_lease: renew == RenewalMode::Gate,
             warned: !auto_renewed,
             start,
             expired: false,
@@ -340,13 +359,6 @@ impl Grants {
         }
     }
 
-    /// Discards a grant's nested acquisitions, so that the next release is the final one.
-    pub(super) fn clear_owner(&self, token: Token) {
-        if let Some(grant) = self.stripe(token).grants.get_mut(&token) {
-            grant.reentrancy = None;
-        }
-    }
-
     /// Records a loss reported by the ledger. Returns whether the host still has to be notified.
     pub(in crate::node) fn record_loss(&self, token: Token) -> bool {
         let mut stripe = self.stripe(token);
@@ -412,12 +424,6 @@ impl Grants {
         Some(remaining_ns)
     }
 
-    /// Records the local expiry of an untracked grant. Returns whether the host has to be notified.
-    pub(super) fn record_expiry(&self, token: Token) -> bool {
-        let mut stripe = self.stripe(token);
-        !stripe.early_losses.contains(&token) && stripe.reported.insert(token)
-    }
-
     /// Returns whether the grant has expired in this view, although the ledger may still record it.
     pub(super) fn has_expired(&self, token: Token) -> bool {
         let stripe = self.stripe(token);
@@ -458,7 +464,7 @@ impl Grants {
             && matches!(g.start, LeaseStart::Own(last) if sent.boottime_ns >= last.boottime_ns)
         {
             (g.start, g.ttl_ns, g.warned) = (LeaseStart::Own(sent), ttl_ns, false);
-            stripe.quiet = None;
+            stripe.cover(ttl_ns, LeaseStart::Own(sent));
         }
     }
 
@@ -473,7 +479,7 @@ impl Grants {
             && self.remaining(g, renewed, sent) > holder_ttl(ttl_ns)
         {
             (g.start, g.ttl_ns) = (LeaseStart::Own(sent), ttl_ns);
-            stripe.quiet = None;
+            stripe.cover(ttl_ns, LeaseStart::Own(sent));
         }
     }
 
@@ -539,15 +545,7 @@ impl Grants {
             });
             grants.retain(|token, g| {
                 let remaining_ns = self.remaining(g, *renewed, now);
-                match g.start {
-                    LeaseStart::Session { .. } => quiet.min_ttl_ns = quiet.min_ttl_ns.min(g.ttl_ns),
-                    LeaseStart::Own(sent) => {
-                        let own_remaining_ns =
-                            holder_ttl(g.ttl_ns).saturating_sub(sent.elapsed_ns(now));
-                        quiet.own_ns =
-                            quiet.own_ns.min(own_remaining_ns.saturating_sub(g.ttl_ns / 3));
-                    }
-                }
+                quiet.cover(g.ttl_ns, g.start);
                 if remaining_ns == 0 {
                     reported.insert(*token);
                     let session_renews = matches!(g.start, LeaseStart::Session { .. });
@@ -587,6 +585,13 @@ impl Grants {
         let mut all: Vec<_> = grants.map(|(token, g)| (g.key.clone(), *token)).collect();
         all.sort_unstable_by_key(|(_, token)| *token);
         all
+    }
+
+    /// Removes the grants that the host may release itself, and returns them in any order.
+    pub(super) fn take_all_but_gate_leases(&self) -> Vec<(Key, Token)> {
+        let (mut stripes, _renewed) = self.lock_all();
+        let taken = stripes.iter_mut().flat_map(|p| p.grants.extract_if(|_, g| !g.is_gate_lease));
+        taken.map(|(token, g)| (g.key, token)).collect()
     }
 
     /// Removes all grants and returns them, sorted by token.
@@ -669,8 +674,9 @@ mod tests {
     fn renewals_and_keeper_rounds_do_not_scan_healthy_grants() {
         let g = Grants::new(10 * S);
         g.renewed(at(0), at(0));
-        (1..=10_000)
-            .for_each(|token| assert!(g.add(key(), Token(token), 10 * S, EARLIEST_START, true)));
+        (1..=10_000).for_each(|token| {
+            assert!(g.add(key(), Token(token), 10 * S, EARLIEST_START, RenewalMode::Session))
+        });
         assert_eq!(g.take_alerts(at(0)), []);
         let ((), steps) = work::measure(|| {
             for second in (3..30).step_by(3) {
@@ -692,7 +698,7 @@ mod tests {
         ];
         for end in endings {
             let g = Grants::new(u64::MAX);
-            g.add(key(), Token(1), 2 * S, EARLIEST_START, true);
+            g.add(key(), Token(1), 2 * S, EARLIEST_START, RenewalMode::Session);
             g.set_owner(Token(1), 7);
             assert_eq!(g.acquire_nested(key(), 7, at(S)), Some(Token(1)));
             end(&g);
@@ -704,7 +710,7 @@ mod tests {
     fn lease_starts_at_send_time_and_expires_early() {
         let g = Grants::new(u64::MAX);
         g.renewed(at(5 * S), at(5 * S));
-        g.add(key(), Token(1), 10 * S, EARLIEST_START, true);
+        g.add(key(), Token(1), 10 * S, EARLIEST_START, RenewalMode::Session);
         assert_eq!(g.remaining_ns(Token(1), at(5 * S)), Some(10 * S * 99 / 101));
         // An out-of-order acknowledgement neither shortens nor extends the lease.
         g.renewed(at(2 * S), at(2 * S));
@@ -719,7 +725,7 @@ mod tests {
     fn session_renewal_does_not_extend_individual_deadline() {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
-        g.add(key(), Token(1), 10 * S, LeaseStart::Own(at(5 * S)), true);
+        g.add(key(), Token(1), 10 * S, LeaseStart::Own(at(5 * S)), RenewalMode::Session);
         g.renewed(at(9 * S), at(9 * S));
         assert_eq!(g.remaining_ns(Token(1), at(9 * S)), Some(10 * S * 99 / 101 - 4 * S));
         g.grant_renewed(Token(1), 20 * S, at(8 * S));
@@ -736,7 +742,13 @@ mod tests {
     fn old_session_renewal_does_not_shorten_new_grant() {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
-        g.add(key(), Token(1), 2 * S, LeaseStart::Session { requested_at: at(3 * S) }, true);
+        g.add(
+            key(),
+            Token(1),
+            2 * S,
+            LeaseStart::Session { requested_at: at(3 * S) },
+            RenewalMode::Session,
+        );
         assert_eq!(g.take_alerts(at(3 * S)), []);
         assert_eq!(g.remaining_ns(Token(1), at(4 * S)), Some(2 * S * 99 / 101 - S));
         g.renewed(at(4 * S), at(4 * S));
@@ -747,7 +759,7 @@ mod tests {
     fn each_alert_is_reported_once() {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
-        g.add(key(), Token(7), 9 * S, EARLIEST_START, true);
+        g.add(key(), Token(7), 9 * S, EARLIEST_START, RenewalMode::Session);
         assert_eq!(g.take_alerts(at(S)), []);
         let warned = g.take_alerts(at(7 * S));
         assert!(matches!(warned[..], [GrantAlert::AtRisk { token: Token(7), .. }]), "{warned:?}");
@@ -775,7 +787,7 @@ mod tests {
         // All tokens map to the same stripe.
         let tokens: Vec<_> = (0..40).map(|i| Token(7 + i * STRIPES as u64)).collect();
         for token in &tokens {
-            assert!(g.add(key(), *token, 9 * S, EARLIEST_START, true));
+            assert!(g.add(key(), *token, 9 * S, EARLIEST_START, RenewalMode::Session));
         }
         let reported = |alerts: Vec<GrantAlert>| {
             alerts
@@ -791,7 +803,7 @@ mod tests {
     fn expiry_on_one_clock_is_reported_as_disagreement() {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
-        g.add(key(), Token(7), 9 * S, EARLIEST_START, true);
+        g.add(key(), Token(7), 9 * S, EARLIEST_START, RenewalMode::Session);
         // Simulate a suspend, during which BOOTTIME advances and MONOTONIC_RAW does not.
         let now = Moment { boottime_ns: 30 * S, raw_ns: S };
         assert_eq!(
@@ -815,7 +827,7 @@ mod tests {
                 std::thread::spawn(move || {
                     for n in 0..2_000 {
                         let token = Token(1 + t + 4 * n);
-                        g.add(key(), token, (2 + t) * S, EARLIEST_START, true);
+                        g.add(key(), token, (2 + t) * S, EARLIEST_START, RenewalMode::Session);
                         let shortest = g.min_ttl_ns();
                         assert!(shortest != 0 && shortest <= (2 + t) * S, "{shortest}");
                         assert!(g.remove(token));

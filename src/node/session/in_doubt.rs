@@ -24,6 +24,10 @@ use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Query, QueryResult, Rejec
 /// the release within this delay.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 
+/// Maximum number of releases and cancellations that a session sends at once. More could fill the
+/// queues that it shares with other sessions.
+pub(super) const CLEANUPS_IN_FLIGHT_MAX: usize = 2_048;
+
 /// Acknowledged releases that are not known to have committed. A release is added to `recent`. Each
 /// check queries the ledger for the releases in `aged`, then moves `recent` to `aged`. One query
 /// thus covers many releases, each of which is at least [`CONFIRM_AFTER_NS`] old.
@@ -58,7 +62,13 @@ impl SessionState {
 
     /// Retries the in-doubt requests. Called when a renewal shows that the cluster is reachable.
     pub(super) fn retry_in_doubt(self: &Arc<SessionState>) {
-        let requests = std::mem::take(&mut *self.in_doubt());
+        let mut queued = self.in_doubt();
+        let kept = queued.len().saturating_sub(CLEANUPS_IN_FLIGHT_MAX);
+        let requests = queued.split_off(kept);
+        drop(queued);
+        if kept > 0 {
+            self.renew_soon();
+        }
         for in_doubt_request in requests {
             match in_doubt_request {
                 InDoubtRequest::Acquire(keys, req) => self.cancel_in_doubt(keys, req),

@@ -92,7 +92,7 @@ impl Session {
     pub fn annotate(&self, key: &[u8], token: Token, metadata: &[u8]) -> Result<()> {
         let session = self.ready()?;
         let op = Op::Annotate { key: Key::new(key)?, token, metadata: metadata.to_vec() };
-        match self.context.engine.execute_op(session, op)? {
+        match self.overwrite(session, op)? {
             Outcome::Annotated => Ok(()),
             Outcome::NotHolder { current } => {
                 self.state.grants.remove_matching(key, token);
@@ -158,10 +158,11 @@ impl Session {
                 Err(Error::new(Status::Expired, "the lock is no longer held").with_token(token.0))
             }
             remaining if remaining < min_ttl => {
+                let (left, needed) = (remaining.as_millis(), min_ttl.as_millis());
+                let session = self.state.ttl().as_millis();
                 let message = format!(
-                    "the grant expires in {} ms, but {} ms are required",
-                    remaining.as_millis(),
-                    min_ttl.as_millis()
+                    "the grant expires in {left} ms, but {needed} ms are required; a grant lasts \
+                     no longer than its own ttl, or than session_ttl ({session} ms)"
                 );
                 Err(Error::new(Status::Expired, message).with_token(token.0))
             }

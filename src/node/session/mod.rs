@@ -12,6 +12,8 @@ mod grants;
 mod in_doubt;
 mod methods;
 mod orphans;
+mod overwrites;
+mod release_all;
 mod state;
 mod takeover;
 mod timeout_error;
@@ -25,22 +27,19 @@ pub(super) use self::state::{SessionObserver, SessionState, Takeover};
 pub use state::LOSSES_MAX;
 
 use crate::engine::LedgerReader;
-use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use self::in_doubt::in_doubt;
-use self::orphans::INHERITED_REQUEST;
 use super::context::NodeContext;
 use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
-use super::event::LossReason;
 use super::options::{Holder, LockOptions, ttl_ms};
 use super::wake::Deadline;
 use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::interrupt::{self, receive, receive_within};
-use crate::base::{CollectTree, Error, Key, KeyRef, Result, SessionId, Status, Token};
+use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome};
 
 /// Delay between two checks of [`Session::wait_ready`].
@@ -329,24 +328,27 @@ impl Session {
         }
         // An automatically renewed grant keeps its TTL, which determines the renewal interval.
         let ttl = self.state.grants.ttl_ns(token).map_or(ttl, Duration::from_nanos);
+        let renewal = self.state.begin_renewal(token, ttl);
         let (ttl_ms, sent) = (ttl_ms(ttl)?, self.context.now());
         if !self.context.engine.has_per_grant_deadlines() {
             self.state.grants.begin_renewal(token, ttl.as_nanos() as u64, sent);
         }
         let op = Op::Renew { key: key.clone(), token, ttl_ms };
-        match self.context.engine.execute_op(session, op)? {
+        match self.overwrite(session, op)? {
             Outcome::Renewed { .. } if self.state.grants.has_expired(token) => {
                 self.state.release_lost(key, token);
                 Err(expired())
             }
             Outcome::Renewed { remaining_ms, .. } => {
-                // A lock service's adapter decides how long the holder may count on a renewal.
-                let ttl_ns = match self.context.engine.has_per_grant_deadlines() {
-                    true => remaining_ms.saturating_mul(NS_PER_MS),
-                    false => ttl.as_nanos() as u64,
-                };
                 self.state.grants.confirm(token, sent);
-                self.state.grants.grant_renewed(token, ttl_ns, sent);
+                let ttl_ns = if self.context.engine.has_per_grant_deadlines() {
+                    // A lock service's adapter decides how long the holder may count on a renewal.
+                    let ttl_ns = remaining_ms.saturating_mul(NS_PER_MS);
+                    self.state.grants.grant_renewed(token, ttl_ns, sent);
+                    ttl_ns
+                } else {
+                    renewal.confirm(sent).as_nanos() as u64
+                };
                 let elapsed_ns = sent.elapsed_ns(self.context.now());
                 let remaining_ns = holder_ttl(ttl_ns.min(remaining_ms.saturating_mul(NS_PER_MS)))
                     .saturating_sub(elapsed_ns);
@@ -358,86 +360,6 @@ impl Session {
             }
             other => Err(unexpected(other)),
         }
-    }
-
-    /// Releases all of the session's locks and returns how many there were. Gate leases and pending
-    /// requests are not affected.
-    ///
-    /// # Errors
-    /// The common errors. After [`Status::Unavailable`], the caller no longer holds the locks, and
-    /// the releases are retried in the background until they get a response.
-    pub fn release_all(&self) -> Result<u64> {
-        let session = self.check()?;
-        if self.context.engine.outcome_may_be_unknown() {
-            return self.release_each(session);
-        }
-        if let Some(gate_leases) = self.state.gate_lease_tokens() {
-            return self.release_all_except(&gate_leases);
-        }
-        let result = self.context.engine.execute_op(session, Op::ReleaseAll);
-        if result.as_ref().is_err_and(in_doubt) {
-            // Retry per grant: resending `ReleaseAll` would also release locks acquired later.
-            self.state
-                .grants
-                .take_all()
-                .into_iter()
-                .for_each(|(key, token)| self.state.release_lost(key, token));
-        }
-        match result? {
-            Outcome::ReleasedMany { count } => {
-                self.state.grants.take_all();
-                Ok(count)
-            }
-            other => Err(unexpected(other)),
-        }
-    }
-
-    /// Releases each grant by its token. `Op::ReleaseAll` does not say which grants it has
-    /// released, and a delayed copy would release locks that were acquired later.
-    fn release_each(&self, session: SessionId) -> Result<u64> {
-        let mut grants: BTreeSet<(Key, Token)> =
-            self.state.grants.list().into_iter().collect_tree();
-        if self.state.has_ever_inherited() {
-            let held = self.context.engine.held_by(session)?;
-            let inherited = held.into_iter().filter(|grant| grant.req == INHERITED_REQUEST);
-            grants.extend(inherited.map(|grant| (grant.key, grant.token)));
-        }
-        grants.retain(|(_, token)| !self.state.is_gate_lease(*token));
-        let (sender, receiver) = mpsc::channel();
-        for (key, token) in &grants {
-            self.state.grants.remove(*token);
-            let sender = sender.clone();
-            let done = Box::new(move |result| _ = sender.send(result));
-            self.state.release_with_retry(session, key.clone(), *token, done);
-        }
-        drop(sender);
-        let mut count = 0;
-        for _ in &grants {
-            match receive(&receiver)?? {
-                Outcome::Released => count += 1,
-                // The grant was lost concurrently.
-                Outcome::NotHolder { .. } => {}
-                other => return Err(unexpected(other)),
-            }
-        }
-        Ok(count)
-    }
-
-    fn release_all_except(&self, kept: &HashSet<Token>) -> Result<u64> {
-        let (mut count, mut failure) = (0, None);
-        for (key, token) in self.state.grants.list() {
-            if kept.contains(&token) {
-                continue;
-            }
-            self.state.grants.clear_owner(token);
-            match self.release(key.as_bytes(), token) {
-                Ok(()) => count += 1,
-                // The grant was lost concurrently.
-                Err(error) if error.status() == Status::NotHolder => {}
-                Err(error) => failure = failure.or(Some(error)),
-            }
-        }
-        failure.map_or(Ok(count), Err)
     }
 
     /// Operator command: revokes a lock from all its holders, and blocks new grants for `delay`.
@@ -470,44 +392,16 @@ impl Session {
         Ok(oldest.map(|oldest| super::options::holder(oldest.holder, oldest.waiters)))
     }
 
-    /// Returns a grant's remaining time in the holder's view. Returns zero if the grant is lost or
-    /// its state cannot be determined.
-    ///
-    /// The session keeps a local deadline for every automatically renewed grant, and in a cluster
-    /// also for every manually renewed grant. For those grants, the call never queries the ledger,
-    /// even after the grant is lost. For other grants, the call queries the ledger, then subtracts
-    /// the clock drift margin and the query's latency.
+    /// Returns a grant's remaining time in the holder's view, or zero if it is not held. Reads only
+    /// the local clocks.
     pub fn remaining(&self, key: &[u8], token: Token) -> Duration {
         if self.check().is_err() || self.state.grants.is_for_another_key(key, token) {
             return Duration::ZERO;
         }
-        if let Some(ns) = self.state.grants.remaining_ns(token, self.context.now()) {
-            return Duration::from_nanos(ns);
-        }
-        if self.context.engine.has_per_grant_deadlines()
-            || self.state.grants.has_expired(token)
-            || self.state.loss_reason(token).is_some()
-        {
-            return Duration::ZERO;
-        }
-        let sent = self.context.now();
-        let Ok(Some(info)) = Key::new(key).and_then(|k| self.context.engine.lock(&k)) else {
-            return Duration::ZERO;
-        };
-        let own_grant = info.holders.iter().find(|h| h.token == token && h.session == self.id());
-        let Some(own_grant) = own_grant else { return Duration::ZERO };
-        let latency = Duration::from_nanos(sent.elapsed_ns(self.context.now()));
-        let remaining =
-            Duration::from_millis(holder_ttl(own_grant.remaining_ms)).saturating_sub(latency);
-        // The next query may be faster. It must not revive a grant that the host has seen as lost.
-        if remaining.is_zero() && self.state.grants.record_expiry(token) {
-            self.state.report_loss(self.id(), info.key, token, LossReason::Expired);
-        }
-        remaining
+        Duration::from_nanos(self.state.grants.remaining_ns(token, self.context.now()).unwrap_or(0))
     }
 
-    /// Returns whether an automatically renewed grant is held, using only the local clocks. Never
-    /// queries the ledger, even if the grant is lost.
+    /// Like [`Session::is_held`], for a caller that knows only the token.
     pub(crate) fn is_held_locally(&self, token: Token) -> bool {
         self.check().is_ok()
             && self

@@ -35,7 +35,7 @@ pub(super) struct GrantAudit {
     open: HashMap<u64, u32>,
     /// Start of the current audit interval; `None` while the session can have no orphan.
     interval_start: Option<Moment>,
-    /// When the session inherited locks, if it did.
+    /// The send time of the request by which the session inherited locks, if it did.
     inherited_at: Option<Moment>,
 }
 
@@ -71,13 +71,13 @@ impl SessionState {
     }
 
     /// Starts the period in which the host can collect its inherited locks.
-    pub(super) fn reserve_inherited(&self) {
-        lock(&self.audit).inherited_at = Some(self.context.now());
+    pub(super) fn reserve_inherited(&self, sent: Moment) {
+        lock(&self.audit).inherited_at = Some(sent);
         self.start_audits();
     }
 
-    pub(super) fn has_ever_inherited(&self) -> bool {
-        lock(&self.audit).inherited_at.is_some()
+    pub(super) fn inherited_at(&self) -> Option<Moment> {
+        lock(&self.audit).inherited_at
     }
 
     /// Starts an audit if one is due.

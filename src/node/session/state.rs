@@ -6,7 +6,7 @@
 //! new ID. The *holder's view* of a lease is the deadline that this process computes from its local
 //! clocks (see `grants`). See `takeover` for how a new process replaces its predecessor's session.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::Session;
 use super::grants::{GrantAlert, Grants, LeaseStart};
 use super::in_doubt::UnconfirmedReleases;
 use super::orphans::{GrantAudit, INHERITED_REQUEST};
+use super::overwrites::Overwrites;
 use super::waits::LockWaits;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::{Condvar, lock};
@@ -90,8 +91,6 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
     fn is_gate_lease(&self, token: Token) -> bool;
     /// Closes the gate that holds this lease, and releases the lease once no write is in flight.
     fn release_gate_lease(&self, token: Token);
-    /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
-    fn gate_lease_tokens(&self, id: SessionId) -> Option<HashSet<Token>>;
     /// Returns whether the watchdog ping (the host's periodic sign of life) is overdue at any of
     /// the session's gates. If so, the session is not renewed.
     fn is_watchdog_expired(&self, id: SessionId) -> bool;
@@ -131,6 +130,7 @@ pub(crate) struct SessionState {
     in_doubt: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
     pub(super) audit: Mutex<GrantAudit>,
+    pub(super) overwrites: Mutex<Overwrites>,
     pub(in crate::node) grants: Grants,
     /// Cross-checks the local clock against the ledger clock.
     clock_check: Mutex<LedgerClockCheck>,
@@ -174,8 +174,6 @@ struct SessionIdentity {
     inherited: Option<Token>,
     /// Set once the automatically renewed locks can no longer be collected (see `orphans`).
     is_reservation_over: bool,
-    /// A manually renewed lock that the host has collected. Such locks are not in `grants`.
-    untracked: Option<Key>,
 }
 
 /// Capacity of `SessionState::losses`.
@@ -225,6 +223,7 @@ impl SessionState {
             in_doubt: Mutex::default(),
             unconfirmed: Mutex::default(),
             audit: Mutex::default(),
+            overwrites: Mutex::default(),
             grants: Grants::new(session_ttl_ns),
             clock_check: Mutex::default(),
             opened_signal: Default::default(),
@@ -244,11 +243,6 @@ impl SessionState {
         if let Some(node) = self.observer.upgrade() {
             change(&*node);
         }
-    }
-
-    /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
-    pub(super) fn gate_lease_tokens(&self) -> Option<HashSet<Token>> {
-        self.observer.upgrade().and_then(|node| node.gate_lease_tokens(self.id()))
     }
 
     #[inline]
@@ -396,11 +390,6 @@ impl SessionState {
             && self.grants.ttl_ns(token).is_none()
     }
 
-    /// Returns an inherited lock that the host may hold although it is not in `grants`.
-    pub(super) fn untracked_lock(&self) -> Option<Key> {
-        self.identity().untracked.clone()
-    }
-
     pub(super) fn end_reservation(&self) {
         self.identity().is_reservation_over = true;
     }
@@ -411,8 +400,7 @@ impl SessionState {
         !is_over && self.is_inherited(token)
     }
 
-    /// Returns the inherited locks, and adds the automatically renewed ones to `grants`. Later
-    /// calls return an empty list.
+    /// Returns the inherited locks, and adds them to `grants`. Later calls return an empty list.
     pub(super) fn take_inherited(self: &Arc<SessionState>) -> Result<Vec<(Key, Token)>> {
         let Some(max_token) = self.identity().inherited else { return Ok(Vec::new()) };
         let _request = self.begin_request(INHERITED_REQUEST);
@@ -427,19 +415,15 @@ impl SessionState {
             .into_iter()
             .filter(|h| h.token <= max_token && self.grants.ttl_ns(h.token).is_none())
         {
-            if renew != RenewalMode::Manual {
-                if self.identity().is_reservation_over {
-                    continue;
-                }
-                let start = LeaseStart::Session { requested_at: Moment::default() };
-                if !self.grants.add(key.clone(), token, u64::from(ttl_ms) * NS_PER_MS, start, true)
-                {
-                    continue;
-                }
-            } else {
-                self.identity().untracked = Some(key.clone());
+            let start = match renew {
+                // The takeover has restarted the TTL.
+                RenewalMode::Manual => LeaseStart::Own(self.inherited_at().unwrap_or_default()),
+                _ if self.identity().is_reservation_over => continue,
+                _ => LeaseStart::Session { requested_at: Moment::default() },
+            };
+            if self.grants.add(key.clone(), token, u64::from(ttl_ms) * NS_PER_MS, start, renew) {
+                inherited.push((key, token));
             }
-            inherited.push((key, token));
         }
         self.wake_keeper();
         Ok(inherited)
@@ -609,7 +593,7 @@ impl SessionState {
                 identity.inherited = keep_locks.then_some(max_token);
                 drop(identity);
                 if keep_locks {
-                    self.reserve_inherited();
+                    self.reserve_inherited(sent);
                 }
                 id
             }
@@ -807,6 +791,7 @@ impl SessionState {
                 self.latency_ns.store(sent.elapsed_ns(now), SeqCst);
                 self.grants.renewed(sent, now);
                 self.retry_in_doubt();
+                self.void_failed_overwrites();
                 let (now, ttl_ns) = (self.context.now(), self.shortest_ttl_ns());
                 let verdict = self.clock_check().record_renewal(sent, now, clock_ms, ttl_ns);
                 match verdict {

@@ -480,7 +480,8 @@ impl OrchestratorCore {
     }
 
     fn execute(&self, op: OrchOp) -> Result<OrchOutcome> {
-        self.execute_as(SessionId(0), op)
+        self.session.context.check()?;
+        OrchOp::parse_response(self.session.command(op)?)
     }
 
     fn execute_as(&self, session: SessionId, op: OrchOp) -> Result<OrchOutcome> {

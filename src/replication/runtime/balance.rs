@@ -432,7 +432,7 @@ impl ReplicationCore {
         let mut state = self.snapshot()?;
         state.table.settings.balance = true;
         for command in self.plan(&state)?.commands {
-            let response = submit(self.engine(), &command, Some(state.table.rev), false);
+            let response = submit(&self.session, &command, Some(state.table.rev), false);
             // Without automatic balancing, nothing will retry the command.
             if let ReplicationOutcome::Rejected(reason) = response? {
                 tracing::warn!(?command, ?reason, "a rebalancer command failed");

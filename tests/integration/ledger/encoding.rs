@@ -2,7 +2,9 @@
 
 use tenure::base::codec::{self, EnvelopeKind};
 use tenure::base::{SessionId, Status, Token};
-use tenure::ledger::{Ledger, LockMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp};
+use tenure::ledger::{
+    Ledger, LockMode, LogEntry, Op, Params, RenewalMode, Request, Restore, Spec, Stamp,
+};
 
 use super::harness::{Harness, acquire, key, manual};
 

@@ -85,39 +85,6 @@ fn lease_is_measured_from_the_renewal_request() {
 }
 
 #[test]
-fn remaining_time_excludes_response_latency() {
-    let clock = Arc::new(SlowClock {
-        clock: VirtualClock::new(1_000_000_000_000),
-        slow: AtomicBool::new(false),
-    });
-    let mut config = Config::new();
-    config.set("delivery", "fd").unwrap().set("session_ttl_ms", "60000").unwrap();
-    let node = Node::open_with(
-        &config,
-        Env { clock: clock.clone(), rng: Box::new(SeededRng::new(7)), manual: true },
-    )
-    .unwrap();
-    let options = LockOptions {
-        ttl: Duration::from_secs(60),
-        renew: Renew::Manual,
-        ..LockOptions::default()
-    };
-    let token = node.session().try_acquire_token(b"k", &options).unwrap();
-    let granted = clock.clock.boottime_ns();
-    clock.slow.store(true, SeqCst);
-    let remaining = node.session().remaining(b"k", token);
-    clock.slow.store(false, SeqCst);
-    let elapsed = Duration::from_nanos(clock.clock.boottime_ns() - granted);
-    assert!(elapsed > Duration::from_secs(2), "the response was not delayed: {elapsed:?}");
-    // Allow for the drift margin, and for the second that passes after the last clock read.
-    let upper_bound = Duration::from_secs(60) * 99 / 101 + Duration::from_millis(500);
-    assert!(
-        remaining > Duration::from_secs(30) && remaining + elapsed <= upper_bound,
-        "{remaining:?} remain after {elapsed:?}"
-    );
-}
-
-#[test]
 fn reentry_does_not_extend_the_lease() {
     let v = VirtualNode::new();
     let session = v.node.session();

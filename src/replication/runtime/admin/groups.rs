@@ -222,7 +222,7 @@ impl Groups {
             let node = primary.node.clone();
             let command = ReplicationCommand::Switchover { group: group.to_owned(), node };
             // Without the revision, a late command could reverse the completed switchover.
-            super::submit(engine, &command, Some(table.rev), true)?;
+            super::submit(&self.admin.0.session(), &command, Some(table.rev), true)?;
         }
         Ok(())
     }

@@ -14,16 +14,16 @@ pub use self::servers::Servers;
 pub use self::shards::{BalanceMode, PlanScenario, PlannedChange, ShardPlan};
 use super::core::outcome;
 use super::snapshot::{RoutingSnapshot, refresh_table};
-use crate::base::{Error, Result, SessionId, Status, interrupt, thread};
+use crate::base::{Error, Result, Status, interrupt, thread};
 use crate::engine::Engine;
 use crate::ledger::replication::{
     MigrationOutcome, ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationRejection,
     ReplicationTable,
 };
-use crate::node::Node;
 use crate::node::delivery::check_may_block;
 use crate::node::table_feed::read_progress;
 use crate::node::wake::Deadline;
+use crate::node::{Node, Session};
 use crate::replication::{ExplainSubject, Explanation, TableView};
 
 /// First interval between the reads of a wait. The interval doubles up to [`MAX_POLL_INTERVAL`].
@@ -56,7 +56,8 @@ impl Administrator {
 
     /// Like [`Administrator::execute`]. See [`ReplicationOp::Command`] for `force`.
     fn execute_with(&self, command: ReplicationCommand, force: bool) -> Result<Option<u64>> {
-        match submit(self.engine()?, &command, None, force)? {
+        self.engine()?;
+        match submit(&self.0.session(), &command, None, force)? {
             ReplicationOutcome::Done { .. } => Ok(None),
             ReplicationOutcome::Migrating { id } => Ok(Some(id)),
             ReplicationOutcome::Rejected(reason) => {
@@ -114,7 +115,7 @@ impl Administrator {
 
 /// Submits a command. See [`ReplicationOp::Command`] for `expected` and `force`.
 pub(super) fn submit(
-    engine: &Engine,
+    session: &Session,
     command: &ReplicationCommand,
     expected: Option<u64>,
     force: bool,
@@ -122,8 +123,7 @@ pub(super) fn submit(
     let op = ReplicationOp::Command { command: command.clone(), expected, force };
     let deadline = Deadline::after(ACL_WAIT);
     loop {
-        // A command belongs to no session.
-        let outcome = outcome(engine.execute_op(SessionId::default(), op.clone()))?;
+        let outcome = outcome(session.command(op.clone()))?;
         if outcome != ReplicationOutcome::Rejected(ReplicationRejection::ApplyingAcl)
             || deadline.remaining().is_zero()
         {

@@ -263,7 +263,7 @@ impl Shards {
         check_may_block()?;
         let core = &self.0.core;
         core.session.context.check()?;
-        match submit(core.engine(), &command, None, force)? {
+        match submit(&core.session, &command, None, force)? {
             ReplicationOutcome::Migrating { id } => Ok(Some(id)),
             ReplicationOutcome::Done { rev } => core.wait_for_revision(rev).map(|()| None),
             ReplicationOutcome::Rejected(reason) => Err(core
