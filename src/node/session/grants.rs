@@ -36,6 +36,7 @@ struct TrackedGrant {
     key: Key,
     ttl_ns: u64,
     reentrancy: Option<Box<Reentrancy>>,
+    /// Set for [`RenewalMode::Gate`]. A release then confirms that the holder has stopped.
     is_gate_lease: bool,
     warned: bool,
     start: LeaseStart,

@@ -87,10 +87,20 @@ class Round:
 
     def run(self, steps):
         weights = {
-            **{self.try_acquire: 10, self.acquire_all: 3, self.wait: 8, self.cancel: 2},
-            **{self.release: 14, self.renew: 4, self.annotate: 3, self.release_all: 3},
-            **{self.force_release: 2, self.revoke: 2, self.close_session: 0.3},
-            **{self.hold_gate: 2, self.end_gate: 2, self.expire: 0.3},
+            self.try_acquire: 10,
+            self.acquire_all: 3,
+            self.wait: 8,
+            self.cancel: 2,
+            self.release: 14,
+            self.renew: 4,
+            self.annotate: 3,
+            self.release_all: 3,
+            self.force_release: 2,
+            self.revoke: 2,
+            self.close_session: 0.3,
+            self.hold_gate: 2,
+            self.end_gate: 2,
+            self.expire: 0.3,
         }
         plan = self.rng.choices(list(weights), list(weights.values()), k=steps)
         for size in self.bulk_sizes:
@@ -153,7 +163,9 @@ class Round:
                     assert grant.held
                     assert not grant.lost.is_set()
                 else:
-                    eventually("loss", lambda g=grant: (g.held, g.lost.reason), (False, holding.loss))
+                    eventually(
+                        "loss", lambda g=grant: (g.held, g.lost.reason), (False, holding.loss)
+                    )
         for gate in self.gates:
             assert gate.check() == any(h.request.gate is gate for h in model.holdings)
         assert not any(request.result and request.result.done() for request in model.queue)
@@ -352,7 +364,9 @@ class Round:
         heir = self.threads.submit(session.acquire, keys[0], **options)
         if self.has_ledger:
             wait_until(lambda: self.node.contenders(keys[0]).waiters)
-            listed = [(lock.key.decode(), lock.holders[0].token) for lock in self.node.locks(prefix)]
+            listed = [
+                (lock.key.decode(), lock.holders[0].token) for lock in self.node.locks(prefix)
+            ]
             assert listed == [(grant.key, grant.token) for grant in grants]
             view = View(self.node.watch_prefix(prefix))
             eventually("watched locks", lambda: len(view.read()), size)

@@ -1,8 +1,8 @@
 """A short run of the reference model on each engine."""
 
 import pytest
-
 from engines import BULK_SIZES, ENGINES, run
+
 from sweep import SEED
 
 
