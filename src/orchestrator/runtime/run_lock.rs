@@ -515,12 +515,17 @@ impl LockService for SessionLockService {
     }
 
     fn capabilities(&self) -> Capabilities {
+        // The caller counts on the whole TTL, but the lock of a node that is cut off ends with its
+        // session. The last renewal of that session may be a third of its TTL older.
+        let engine = &self.0.context.engine;
+        let can_be_cut_off = engine.needs_quorum() || engine.lock_service().is_some();
+        let ttl_max = if can_be_cut_off { self.0.state.ttl() * 2 / 3 } else { TTL_MAX };
         Capabilities {
             fencing: true,
             renew: true,
             linearizable_reads: true,
             ttl_min: TTL_MIN,
-            ttl_max: TTL_MAX,
+            ttl_max: ttl_max.max(TTL_MIN),
             ..Capabilities::default()
         }
     }

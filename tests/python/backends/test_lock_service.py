@@ -173,6 +173,24 @@ def test_manual_grant_outlasts_the_session_ttl_but_not_its_own(table):
         assert time.monotonic() - before > scaled(5)
 
 
+@pytest.mark.suite("variants")
+def test_run_does_not_count_on_its_lock_beyond_the_session_ttl(stuck):
+    stopped = threading.Event()
+
+    def job(task):
+        stuck.hang_at = ("renew", b"job")
+        wait_until(lambda: task.stop_reason, timeout=2 * LIMIT)
+        stopped.set()
+
+    with open_node(stuck, session_ttl=scaled(3)) as node:
+        orchestrator = node.orchestrator(lock_only=True)
+        orchestrator.task("job")(job)
+        orchestrator.schedule("job", "job", scope="singleton", lease=600)
+        orchestrator.run_now("job")
+        assert stopped.wait(LIMIT)
+        stuck.resume.set()
+
+
 def test_ttl_counts_from_when_the_request_was_sent(table):
     class Slow(Polled):
         def try_acquire(self, key, ttl, timeout):
