@@ -251,6 +251,10 @@ impl Cluster {
                     continue;
                 }
                 assert!(open_gates.insert(name), "{name} has two open gates\n{}", self.describe());
+                let lease = process.leases.get(name);
+                let is_covered =
+                    lease.is_some_and(|l| l.token.is_some() || l.is_promised(self.now_us));
+                assert!(is_covered, "{name} has an open gate but no lease\n{}", self.describe());
                 if gate.open_epoch(self.now_us).is_none() {
                     continue;
                 }
@@ -285,12 +289,8 @@ impl Cluster {
             for (name, lease) in process.leases.iter().filter(|(_, l)| l.token == Some(token)) {
                 let gate = process.gates.get(name);
                 let epoch = gate.and_then(|gate| gate.confirming_epoch(self.now_us));
-                // The clock of a replica that has promised may be 1% fast.
-                let is_promised = lease.promised.is_some_and(|promised| {
-                    self.now_us < promised.sent_us + promised.ttl_us * 100 / 101
-                });
                 assert!(
-                    epoch.is_none() || is_promised,
+                    epoch.is_none() || lease.is_promised(self.now_us),
                     "the gate of {name} on {} outlasts its lease\n{}",
                     process.name,
                     self.describe()

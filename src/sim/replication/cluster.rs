@@ -396,7 +396,11 @@ impl Cluster {
             if group.last_promotion.is_none() && group.lease.is_none() {
                 continue;
             }
-            assert_eq!(group.lease, holder.as_ref().map(|holder| holder.token), "{group:?}");
+            // Reads hide an expired grant at once, but an entry's budget can defer its removal.
+            let is_deferred = holder.is_none()
+                && self.ledger.next_deadline().is_some_and(|at| at <= self.ledger.clock_ms());
+            let token = holder.as_ref().map(|holder| holder.token);
+            assert!(group.lease == token || is_deferred, "{token:?} holds the lock of {group:?}");
             if let Some(holder) = holder {
                 let primary = GroupPrimary { node: holder.name, epoch: holder.token };
                 if self.primaries.get(&group.name) != Some(&primary) {

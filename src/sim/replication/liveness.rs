@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::cluster::Cluster;
 use super::host::{CallbackFault, StorageFault};
+use super::process::LEASE_TTL_US;
 use super::scenario::{FOREVER, SECOND, one_group, spec};
 use crate::base::Rng;
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
@@ -25,9 +26,6 @@ const BACKOFF_US: u64 = 30 * SECOND;
 pub enum PermanentFault {
     Dead,
     NoLedger,
-    /// Like `NoLedger`, and the process is paused at random times, so that nothing but the
-    /// published deadlines closes its gate.
-    Stalling,
     /// A round trip to the ledger takes longer than a lease lasts.
     SlowLedger,
     HungDisk,
@@ -39,11 +37,10 @@ pub enum PermanentFault {
     NoPromotion,
 }
 
-const FAULTS: [PermanentFault; 10] = [
+const FAULTS: [PermanentFault; 9] = [
     PermanentFault::SlowLedger,
     PermanentFault::Dead,
     PermanentFault::NoLedger,
-    PermanentFault::Stalling,
     PermanentFault::HungDisk,
     PermanentFault::FullDisk,
     PermanentFault::Unhealthy,
@@ -61,12 +58,6 @@ impl Cluster {
         match fault {
             PermanentFault::Dead => self.kill(machine),
             PermanentFault::NoLedger => host.ledger_partition_until_us = FOREVER,
-            PermanentFault::Stalling => {
-                host.ledger_partition_until_us = FOREVER;
-                if host.paused_until_us <= self.now_us && self.rng.below(8) == 0 {
-                    host.paused_until_us = self.now_us + 5 * SECOND;
-                }
-            }
             PermanentFault::SlowLedger => host.ledger_delay_us = 1_200_000,
             PermanentFault::HungDisk => host.storage_fault = Some(StorageFault::Hung),
             PermanentFault::FullDisk => host.storage_fault = Some(StorageFault::Full),
@@ -82,6 +73,44 @@ impl Cluster {
                 _ = host.callback_faults.insert("promote", CallbackFault::FailAfterEffect)
             }
         }
+    }
+
+    /// Checks that the gate of a healthy primary does not close, however briefly.
+    fn assert_gate_stays_open(&mut self) {
+        let end_us = self.now_us + LEASE_TTL_US;
+        self.run_until("the end of a lease", 2 * LEASE_TTL_US, |c| {
+            assert!(c.primary_of("g1").is_some(), "a healthy gate has closed\n{}", c.describe());
+            c.now_us >= end_us
+        });
+    }
+
+    /// Ends the primary's lease in a way that leaves only its gate between it and its successor.
+    /// Random faults rarely do that, and then rarely come close to a deadline.
+    fn end_lease(&mut self) {
+        let Some(primary) = self.primary_of("g1") else { return };
+        if self.has_failsafe && self.chance(30) {
+            // The lock is taken away after it has outlasted the last promises.
+            self.machines[primary].link_partition_until_us = self.now_us + 2 * LEASE_TTL_US;
+            self.run_for(5 * LEASE_TTL_US / 4);
+            self.force_release("g1");
+            return;
+        }
+        // With slow renewals, it matters from when a lease counts.
+        if self.chance(50) {
+            self.machines[primary].ledger_delay_us = self.random_between(0, 200_000);
+            self.run_for(SECOND);
+        }
+        let (host, end_us) = (&mut self.machines[primary], self.now_us + 3 * LEASE_TTL_US / 2);
+        host.ledger_delay_us = 0;
+        host.ledger_partition_until_us = end_us;
+        host.link_partition_until_us = end_us;
+        // In a paused process, nothing but the published deadlines closes the gate.
+        if self.chance(70) {
+            let running_us = self.random_between(LEASE_TTL_US / 4, 3 * LEASE_TTL_US / 4);
+            self.run_for(running_us);
+            self.machines[primary].paused_until_us = end_us;
+        }
+        self.run_for(end_us - self.now_us);
     }
 
     /// Runs for one second. Repeats the faults, because the end of an earlier one may undo them.
@@ -174,6 +203,7 @@ pub(super) fn simulate(seed: u64) -> &'static str {
     let config = c.random_settings(mode).require_majority(false);
     c.execute(ReplicationCommand::create_group(GroupSpec { config, ..spec(size, mode) })).unwrap();
     c.await_convergence();
+    c.assert_gate_stays_open();
     if size > 2 {
         let priority = [0, 100, 200][c.rng.below(3) as usize];
         c.set_priority(1, priority);
@@ -186,6 +216,7 @@ pub(super) fn simulate(seed: u64) -> &'static str {
     let is_single_fault = seed % 4 < 2 && c.chance(50);
     let mut faulty = FaultyMachines::new();
     if !is_single_fault {
+        c.end_lease();
         let duration_us = c.random_between(1, 10 * SECOND);
         c.inject_for(duration_us);
         c.heal();

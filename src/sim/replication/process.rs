@@ -133,6 +133,11 @@ pub struct GroupLease {
 }
 
 impl GroupLease {
+    /// Returns whether the replicas still keep their promises, even if their clocks are 1% fast.
+    pub fn is_promised(&self, now_us: u64) -> bool {
+        self.promised.is_some_and(|terms| now_us < terms.sent_us + terms.ttl_us * 100 / 101)
+    }
+
     fn terms(&self, epoch: Token) -> LeaseTerms {
         LeaseTerms { epoch, ttl_us: self.ttl_us, sent_us: self.deadline_us - self.ttl_us }
     }

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 import tenure
-from cluster import Cluster, Member, acquired, free_address, wait_for_members
+from cluster import Cluster, Member, acquired, free_address, wait_for_members, wait_for_rejection
 from shell import tenure_command
 from waiting import LIMIT, wait_until
 
@@ -101,6 +101,9 @@ def test_one_marker_stops_the_bootstrap(tmp_path, setting):
 def test_member_that_has_lost_its_data_joins_and_rewrites_its_marker(tmp_path):
     with Cluster(tmp_path) as cluster:
         last = acquired(cluster[0], "k")
+        lose_data(cluster, 2)
+        # It is for the living cluster, not the marker, to say that the member must be replaced.
+        assert "another data directory" in wait_for_rejection(cluster.restart(2, wait=False))
         lose_data(cluster, 2)
         cluster[cluster.leader()].admin.remove_member("n2")
         cluster.restart(2, peers=None, seeds=cluster.addresses)
