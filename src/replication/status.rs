@@ -624,7 +624,7 @@ impl TableView<'_> {
                 .and_then(|primary| self.table.nodes.get(&primary.node))
                 .map(NodeRow::exit_detection),
             floor: progress.and_then(|progress| progress.floor),
-            max_loss: group.last_promotion.as_ref().map(|promotion| promotion.max_loss),
+            max_loss: group.max_loss_in_crash(),
             successor: group.successor.clone(),
             paused: group.is_paused,
             primary_fault: primary.and(group.primary_fault.clone()),

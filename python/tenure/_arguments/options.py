@@ -438,7 +438,7 @@ class GroupOptions(AlterableGroupOptions, total=False):
     mode: Literal["sync", "async"] | None
     """When a write is acknowledged: once all in-sync replicas have it (`sync`), or at once
     (`async`). Defaults to `sync` if all of the group's hosts support it, and otherwise to
-    `async`.
+    `async`. Required if the hosts' modes differ.
     """
 
 
@@ -448,7 +448,7 @@ class GroupSettings(TypedDict):
     mode: Literal["sync", "async"]
     """When a write is acknowledged: once all in-sync replicas have it (`sync`), or at once
     (`async`). Defaults to `sync` if all of the group's hosts support it, and otherwise to
-    `async`.
+    `async`. Required if the hosts' modes differ.
     """
     persistence: Literal["fsync", "buffered", "none"]
     """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),

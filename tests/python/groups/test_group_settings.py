@@ -44,9 +44,19 @@ def hosts(member, admin):
 
 @pytest.mark.parametrize(("modes", "default"), [(BOTH, "sync"), (["async"], "async")])
 def test_mode_defaults_to_what_all_hosts_support(admin, hosts, modes, default):
-    hosts(a=BOTH, b=modes)
+    hosts(a=modes, b=modes)
     admin.groups.create("g1", ["a", "b"])
     assert admin.groups.status("g1")["mode"] == default
+
+
+@pytest.mark.parametrize(("only", "missing"), [("async", "sync"), ("sync", "async")])
+def test_mode_is_required_if_the_hosts_differ(admin, hosts, only, missing):
+    hosts(a=BOTH, b=[only])
+    with pytest.raises(tenure.InvalidArgumentError, match=f"b does not support {missing}.*--mode"):
+        admin.groups.create("g1", ["a", "b"])
+    for _ in range(2):
+        admin.groups.create("g1", ["a", "b"], mode=only)
+    assert admin.groups.status("g1")["mode"] == only
 
 
 def test_mode_that_a_host_does_not_support_is_rejected(admin, hosts):

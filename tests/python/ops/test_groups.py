@@ -240,6 +240,11 @@ def test_new_group_is_not_in_sync_before_its_first_synchronization(group):
     group.wait_for_alerts()
 
 
+def test_status_of_a_lone_primary_promises_what_its_crash_reports(group):
+    group.create("a", "--failure-timeout", LIMIT)
+    assert f"a failover may lose {LIMIT + LEASE_TTL:g} s" in group.ok("group", "status")
+
+
 def test_every_failover_states_its_loss(group):
     group.create("abc", "--failure-timeout", 4 * LIMIT)
     group.servers["a"].write(30)

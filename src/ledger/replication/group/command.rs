@@ -1,6 +1,6 @@
 //! The commands of `tenure group` and `tenure server`.
 
-use crate::base::Token;
+use crate::base::{FeatureLevel, Token};
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -30,12 +30,22 @@ impl TableChange<'_> {
         if table.groups.len() >= GROUPS_MAX || table.settings.groups_created == u32::MAX {
             return Err(ReplicationRejection::Full);
         }
-        let mut hosts =
+        let hosts =
             spec.replicas.iter().filter_map(|name| table.nodes.get(name)?.spec.host(&spec.name));
-        let mode = if hosts.all(|host| host.modes.contains(&ReplicationMode::Sync)) {
-            ReplicationMode::Sync
-        } else {
+        let some_lack = |mode| hosts.clone().any(|host| !host.modes.contains(&mode));
+        let some_have = |mode| hosts.clone().any(|host| host.modes.contains(&mode));
+        // The mode can never be changed, so one odd server must not decide it.
+        if self.level() >= FeatureLevel(2)
+            && !spec.config.has_mode()
+            && let Some(mode) =
+                ReplicationMode::ALL.iter().find(|&&mode| some_lack(mode) && some_have(mode))
+        {
+            return Err(ReplicationRejection::UnsupportedMode(*mode));
+        }
+        let mode = if some_lack(ReplicationMode::Sync) {
             ReplicationMode::Async
+        } else {
+            ReplicationMode::Sync
         };
         let id = GroupId(table.settings.groups_created + 1);
         let first_primary =

@@ -461,6 +461,23 @@ impl GroupRow {
         self.settings.lag_limit.max(promised.unwrap_or_default())
     }
 
+    /// Returns the bound on the time span of the writes that are lost if the primary crashes now;
+    /// `None` before the first promotion. The status promises it, and a failover reports it.
+    pub fn max_loss_in_crash(&self) -> Option<Duration> {
+        let promotion = self.last_promotion.as_ref()?;
+        let settings = &self.settings;
+        // A lone primary's buffered log is safe only up to the floor, which stops rising for up to
+        // `failure_timeout` if the primary cannot read its position.
+        let rests_on_floor = settings.mode == ReplicationMode::Async
+            && settings.persistence != Persistence::Fsync
+            && self.in_sync() == 1;
+        Some(if rests_on_floor {
+            promotion.max_loss.max(settings.failure_timeout + promotion.lease_ttl)
+        } else {
+            promotion.max_loss
+        })
+    }
+
     /// Returns the node names of the replicas.
     pub fn members(&self) -> Vec<String> {
         self.replicas.iter().map(|replica| replica.node.clone()).collect()

@@ -148,7 +148,7 @@ group_settings! {
         level: FeatureLevel::FIRST,
         description: "When a write is acknowledged: once all in-sync replicas have it (`sync`), or \
                       at once (`async`). Defaults to `sync` if all of the group's hosts support \
-                      it, and otherwise to `async`.",
+                      it, and otherwise to `async`. Required if the hosts' modes differ.",
     }
     persistence: Persistence {
         name: "persistence",
@@ -391,6 +391,10 @@ impl GroupConfig {
         }
         self.0.insert(name.to_owned(), value.to_owned());
         Ok(self)
+    }
+
+    pub(crate) fn has_mode(&self) -> bool {
+        self.0.contains_key("mode")
     }
 
     pub(super) fn value<T: SettingValue>(&self, name: &str) -> Option<T> {

@@ -371,9 +371,8 @@ impl<'a> ElectionTally<'a> {
             return Some(promotion.max_loss);
         }
         self.shortest_intact_log()?;
-        let settings = &self.group.settings;
-        let is_synced = settings.persistence == Persistence::Fsync;
         if !self.is_async() {
+            let is_synced = self.group.settings.persistence == Persistence::Fsync;
             return is_synced.then_some(promotion.max_loss);
         }
         // The bound rests on the floor, which stops rising if the primary cannot read its position.
@@ -385,10 +384,7 @@ impl<'a> ElectionTally<'a> {
         if promotion.promises != PromiseUse::Unused {
             return None;
         }
-        if self.group.in_sync() == 1 && !is_synced {
-            return Some(promotion.max_loss.max(settings.failure_timeout + promotion.lease_ttl));
-        }
-        Some(promotion.max_loss)
+        self.group.max_loss_in_crash()
     }
 
     /// Returns the most suitable of the replicas whose data allows them to win.

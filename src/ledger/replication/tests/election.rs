@@ -558,7 +558,9 @@ fn accepted_loss_waits_for_a_running_replica_that_has_never_reported() {
 
 #[test]
 fn bound_of_a_buffered_primary_that_was_alone_covers_a_floor_that_stopped_rising() {
+    assert_eq!(serving(Async, 2).row(1).max_loss_in_crash(), Some(Duration::from_secs(7)));
     let mut c = serving(Async, 1);
+    assert_eq!(c.row(1).max_loss_in_crash(), Some(Duration::from_secs(12)));
     c.restart("n1");
     c.open_election(1).unwrap();
     c.report_offsets(&[("n1", 5)]);

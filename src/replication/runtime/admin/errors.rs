@@ -71,6 +71,13 @@ fn named_group(command: &ReplicationCommand) -> Option<&str> {
     }
 }
 
+fn named_or_new_group(command: &ReplicationCommand) -> Option<&str> {
+    match command {
+        ReplicationCommand::CreateGroup { spec, .. } => Some(&spec.name),
+        _ => named_group(command),
+    }
+}
+
 fn missing_group<'a>(command: &'a ReplicationCommand, table: &ReplicationTable) -> Option<&'a str> {
     let ReplicationCommand::DefineShards { owners, .. } = command else {
         return named_group(command);
@@ -114,10 +121,7 @@ pub(super) fn with_positions(
             page.clock,
         ),
         None => {
-            let group = match command {
-                ReplicationCommand::CreateGroup { spec, .. } => Some(spec.name.as_str()),
-                _ => named_group(command),
-            };
+            let group = named_or_new_group(command);
             let describe = |name: &str| {
                 Some(format!("{name} {}", table.nodes.get(name)?.spec.host(group?)?.position?))
             };
@@ -383,13 +387,18 @@ pub(crate) fn rejection_error(
             SettingsConflict::MajorityInSyncMode => "require_majority: applies only to async mode",
         }),
         ReplicationRejection::UnsupportedMode(mode) => invalid(&format!(
-            "mode: the host of {} does not support {} mode; every host of a group must declare the \
-             group's mode",
+            "mode: the host of {} does not support {} mode; {}",
             culprit(command, table, |spec| command
-                .and_then(named_group)
+                .and_then(named_or_new_group)
                 .and_then(|group| spec.host(group))
                 .is_some_and(|host| !host.modes.contains(&mode))),
-            mode.as_str()
+            mode.as_str(),
+            match command {
+                Some(ReplicationCommand::CreateGroup { spec, .. }) if !spec.config.has_mode() => {
+                    "other hosts do, and a group's mode never changes, so choose it with --mode"
+                }
+                _ => "every host of a group must declare the group's mode",
+            }
         )),
         ReplicationRejection::LeaseOutlastsSession(ttl) => invalid(&format!(
             "lease_ttl_ms: {} ms exceeds the session TTL of {}; raise its session_ttl_ms, or \

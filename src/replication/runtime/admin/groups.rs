@@ -98,7 +98,7 @@ impl Groups {
     /// [`Status::Exists`] if the group exists, unless the call repeats the one that created it and
     /// the group's replicas and settings still match it; [`Status::NotFound`] if a server has not
     /// registered yet; [`Status::InvalidArgument`] if it does not support the mode or the lease
-    /// TTL.
+    /// TTL, or if the servers' modes differ and none is given.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
         let context = &self.admin.0.0.context;
         context.check()?;
