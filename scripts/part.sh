@@ -72,6 +72,12 @@ case $1 in
     make redis-module
     suite redis
     ;;
+  rocksdb)
+    setup native
+    scripts/tools.sh rocksdb
+    make lib
+    suite rocksdb
+    ;;
   kubernetes)
     if [ "$(id -u)" != 0 ]; then
       echo "SKIPPED the Helm chart: its cluster needs root"

@@ -7,6 +7,7 @@
 #   musl        adds Rust's standard library for musl to compilers/
 #   zig         zig/: Zig and cargo-zigbuild, which compile C and C++ for macOS and musl
 #   redis       redis/ and valkey/: current releases of both servers
+#   rocksdb     rocksdb/: the newest supported RocksDB
 #   checkers    checkers/ and actionlint/: the programs that check wheels and workflows
 #   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython
 #   postgres    postgres-VERSION/: the supported versions of PostgreSQL that Debian 12 lacks
@@ -91,6 +92,7 @@ for group in "$@"; do
       conda_environment redis redis-server=8.8
       conda_environment valkey valkey-server=9.1
       ;;
+    rocksdb) conda_environment rocksdb rocksdb=11 zlib ;;
     zig) pip_environment zig cargo-zigbuild==0.24.1 ziglang==0.17.1 ;;
     checkers)
       pip_environment checkers abi3audit==0.0.26 auditwheel==6.8.2 twine==7.0.0

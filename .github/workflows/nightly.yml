@@ -21,7 +21,7 @@ jobs:
           - build: dev
             runs: |
               PARTS="test lint variants slow etcd sql browser valgrind upgrade models bench docs"
-              PARTS="redis postgres kubernetes maintenance engines soak hostile orchestrator"
+              PARTS="redis postgres rocksdb kubernetes maintenance engines soak hostile orchestrator"
               PARTS=faults MINUTES=20
               PARTS=elections MINUTES=60
           - build: sim

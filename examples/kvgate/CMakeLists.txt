@@ -54,8 +54,14 @@ add_executable(kvgate
   src/slots.cpp
   src/status_text.cpp
   src/storage.cpp)
-# Tenure's C++ headers require neither exceptions nor RTTI.
-target_compile_options(kvgate PRIVATE -Wall -Wextra -Wpedantic -fno-exceptions -fno-rtti)
+# Tenure's C++ headers require neither exceptions nor RTTI. Those of RocksDB 10 have come to
+# require exceptions and C++20.
+target_compile_options(kvgate PRIVATE -Wall -Wextra -Wpedantic -fno-rtti)
+if(RocksDB_VERSION VERSION_LESS 10)
+  target_compile_options(kvgate PRIVATE -fno-exceptions)
+else()
+  target_compile_features(kvgate PRIVATE cxx_std_20)
+endif()
 # Headers and templates take most of the compile time, so compile the sources in two large batches.
 set_target_properties(kvgate PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 19)
 target_link_libraries(kvgate PRIVATE tenure::tenure RocksDB::rocksdb-shared Threads::Threads)

@@ -87,6 +87,9 @@ struct ReplicaOptions : tenure_replica_opts {
 
 namespace detail {
 
+// True while this thread runs the `position` callback.
+inline thread_local bool is_reporting_position = false;
+
 inline tenure_log_position position_to_c(LogPosition p) noexcept { return {p.epoch, p.offset}; }
 
 // The C callbacks of a host. `user` points to a std::shared_ptr<Host>.
@@ -97,6 +100,10 @@ struct ReplicaHostCalls {
   static int32_t position(void* u, tenure_bytes group, tenure_position* out,
                           tenure_error* err) noexcept {
     return run_callback(err, [&]() -> Result<void> {
+      struct Reporting {
+        Reporting() noexcept { is_reporting_position = true; }
+        ~Reporting() { is_reporting_position = false; }
+      } reporting;
       const Result<Position> position = of(u).position(view(group));
       if (!position) return position.error();
       out->kind = static_cast<int32_t>(position->kind);

@@ -2,6 +2,8 @@
 // Usage: gated_db DIRECTORY
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/convenience.h>
+#include <rocksdb/merge_operator.h>
+#include <rocksdb/sst_file_writer.h>
 #include <rocksdb/utilities/checkpoint.h>
 #include <rocksdb/utilities/db_ttl.h>
 #include <rocksdb/utilities/optimistic_transaction_db.h>
@@ -29,6 +31,23 @@ static Kind g_kind;
 static std::string new_path() {
   static int count = 0;
   return g_directory + "/" + std::to_string(count++);
+}
+
+// Returns the database that `open` stores in the kind of output that this release of RocksDB has.
+template <class Open>
+static std::unique_ptr<rocksdb::DB> opened_by(Open open) {
+#if ROCKSDB_MAJOR >= 10
+  std::unique_ptr<rocksdb::DB> db;
+#else
+  rocksdb::DB* db = nullptr;
+#endif
+  CHECK(open(&db).ok());
+  return std::unique_ptr<rocksdb::DB>(std::move(db));
+}
+
+static std::unique_ptr<rocksdb::DB> open_plain(const rocksdb::Options& options,
+                                               const std::string& path) {
+  return opened_by([&](auto* out) { return rocksdb::DB::Open(options, path, out); });
 }
 
 static WriteBatch put(const std::string& key, const std::string& value = "v") {
@@ -100,7 +119,9 @@ struct DropExpired : rocksdb::CompactionFilter {
 };
 
 struct Database : tenure::ReplicaHost {
-  Database() { CHECK(reopen(new_path()).ok()); }
+  explicit Database(std::string extra_options = "") : extra_options(std::move(extra_options)) {
+    CHECK(reopen(new_path()).ok());
+  }
 
   Status reopen(const std::string& directory) {
     gated.close();
@@ -112,6 +133,7 @@ struct Database : tenure::ReplicaHost {
     options.WAL_ttl_seconds = 3600;
     options.env = &disk;
     options.compaction_filter = &filter;
+    if (!extra_options.empty()) CHECK(GetOptionsFromString(options, extra_options, &options).ok());
     if (g_kind == Kind::Pessimistic) {
       rocksdb::TransactionDB* opened = nullptr;
       CHECK(rocksdb::TransactionDB::Open(options, {}, path, &opened).ok());
@@ -123,9 +145,7 @@ struct Database : tenure::ReplicaHost {
       db.reset(opened);
       begin = [opened] { return Transaction(opened->BeginTransaction({})); };
     } else {
-      rocksdb::DB* opened = nullptr;
-      CHECK(rocksdb::DB::Open(options, path, &opened).ok());
-      db.reset(opened);
+      db = open_plain(options, path);
     }
     return gated.open(db.get(), db->DefaultColumnFamily());
   }
@@ -133,7 +153,11 @@ struct Database : tenure::ReplicaHost {
   std::vector<tenure::ReplicationMode> modes() const override {
     return {tenure::ReplicationMode::Sync};
   }
-  tenure::Result<tenure::Position> position(std::string_view) override { return gated.position(); }
+  tenure::Result<tenure::Position> position(std::string_view) override {
+    const tenure::Position position = gated.position();
+    resyncing_reports += position.kind == tenure::PositionKind::Resyncing;
+    return position;
+  }
   tenure::Result<void> follow(std::string_view, const std::optional<tenure::Upstream>&,
                               uint64_t) override {
     gated.detach();
@@ -163,7 +187,7 @@ struct Database : tenure::ReplicaHost {
     std::string value;
     return db->Get({}, key, &value).ok();
   }
-  LogPosition end() const { return gated.position().log; }
+  LogPosition end() const { return gated.log_position().log; }
   uint64_t stored_epoch() const {
     uint64_t epoch = 0;
     CHECK(GatedDB::stored_epoch(db.get(), db->DefaultColumnFamily(), &epoch).ok());
@@ -180,10 +204,11 @@ struct Database : tenure::ReplicaHost {
   using Transaction = std::unique_ptr<rocksdb::Transaction>;
   Disk disk;
   DropExpired filter;
-  std::string path;
+  std::string extra_options, path;
   std::unique_ptr<rocksdb::DB> db;
   std::function<Transaction()> begin;
   GatedDB gated;
+  std::atomic<int> resyncing_reports{0};
 };
 
 // The only server of a real replica group.
@@ -283,6 +308,137 @@ static void unknown_column_family_is_rejected_before_it_is_written() {
   CHECK(d.gated.resync(1, [&] { return d.reopen(new_path()); }).ok() && !d.gated.has_failed());
 }
 
+// RocksDB would log each of these batches, and then refuse a record or not count it.
+static void bad_request_is_rejected_before_it_is_logged() {
+  Database primary, replica;
+  std::vector<rocksdb::ColumnFamilyHandle*> families;
+  const auto family = [&](const std::string& settings) -> rocksdb::ColumnFamilyHandle* {
+    rocksdb::ColumnFamilyOptions options;
+    // Older releases lack some options.
+    if (!GetColumnFamilyOptionsFromString(rocksdb::ConfigOptions(), {}, settings, &options).ok())
+      return nullptr;
+    for (Database* d : {&replica, &primary})
+      CHECK(d->db->CreateColumnFamily(options, settings, &families.emplace_back()).ok());
+    return families.back();
+  };
+  auto* const merging = family("merge_operator=put");
+  auto* const reversed = family("comparator=rocksdb.ReverseBytewiseComparator");
+  auto* const plain_table = family("table_factory=PlainTable");
+  auto* const ingest_only = family("disallow_memtable_writes=true");
+  CHECK(merging && reversed && plain_table && (ingest_only || ROCKSDB_MAJOR < 11));
+  GatedDB::Families own[2];
+  for (size_t i = 0; i < families.size(); i++) own[i % 2].push_back(families[i]);
+  replica.gated.set_families(own[0]);
+  primary.gated.set_families(own[1]);
+  primary.gated.promote(1).value();
+  replica.gated.follow(1);
+  CHECK(replica.gated.replicate({}, &primary.log()[0]).ok());
+
+  std::vector<WriteBatch> bad;
+  const auto next = [&]() -> WriteBatch& { return bad.emplace_back(put("head")); };
+  CHECK(next().DeleteRange("q7", "q3").ok() && next().DeleteRange("q7", "q7").ok());
+  CHECK(next().DeleteRange(reversed, "q3", "q7").ok() && next().Merge("k", "v").ok());
+  CHECK(next().DeleteRange(plain_table, "q3", "q7").ok());
+  if (ingest_only) {
+    // Put() refuses this family, but a batch can also arrive as bytes.
+    WriteBatch other;
+    CHECK(other.Put(merging, "k", "v").ok());
+    std::string bytes = other.Data();
+    bytes.at(13) = static_cast<char>(ingest_only->GetID());  // after the header and the tag
+    bad.emplace_back(bytes);
+  }
+  for (WriteBatch& batch : bad) {
+    CHECK(primary.write_in(1, batch).IsInvalidArgument());
+    CHECK(replica.gated.replicate({}, &batch).IsInvalidArgument());
+    for (const Database* d : {&primary, &replica})
+      CHECK(!d->has("head") && !d->gated.has_failed() && d->log().size() == 1);
+  }
+
+  WriteBatch good = put("head");
+  CHECK(good.Merge(merging, "k", "v").ok());
+  // The transaction databases reject every range themselves.
+  if (g_kind == Kind::Plain)
+    CHECK(good.DeleteRange("q3", "q7").ok() && good.DeleteRange(reversed, "q7", "q3").ok());
+  CHECK(primary.write_in(1, good).ok() && replica.gated.replicate({}, &primary.log()[1]).ok());
+  CHECK(replica.has("head") && replica.end() == primary.end());
+  for (rocksdb::ColumnFamilyHandle* handle : families) delete handle;
+}
+
+static void bad_requests_are_no_sign_of_a_hang() {
+  Primary primary("1000");
+  tenure::Permit long_request = primary.enter();
+  for (const uint64_t start = now_ms(); now_ms() - start < 3000;
+       std::this_thread::sleep_for(50ms)) {
+    WriteBatch batch;
+    CHECK(batch.Merge("k", "v").ok() && primary.host->gated.write({}, &batch).IsInvalidArgument());
+    CHECK(!primary.reports("writes do not finish"));
+  }
+  CHECK(primary.host->gated.finish(long_request) == tenure::Verdict::Held);
+}
+
+// Each option that open() accepts must leave a WAL that replicas can follow, also after a restart.
+static void options_are_rejected_or_replicate() {
+  const std::pair<const char*, bool> table[] = {
+      {"enable_pipelined_write=true", true},
+      {"two_write_queues=true", true},
+      {"recycle_log_file_num=2", true},
+      {"wal_compression=kZSTD", true},
+      {"avoid_flush_during_recovery=true", true},
+      {"enable_blob_files=true", true},
+      {"persist_stats_to_disk=true", false},
+#if ROCKSDB_MAJOR * 100 + ROCKSDB_MINOR >= 1108
+      {"async_wal_precreate=true", true},
+      {"track_and_verify_wals=true", true},
+      {"background_close_inactive_wals=true", true},
+      {"enable_blob_files=true;enable_blob_direct_write=true;allow_concurrent_memtable_write=false",
+       false},
+#endif
+  };
+  for (const auto& [settings, is_accepted] : table) {
+    fprintf(stderr, "options %s\n", settings);
+    Database d(is_accepted ? settings : "");
+    d.extra_options = settings;
+    if (!is_accepted) {
+      CHECK(d.reopen(new_path()).IsNotSupported());
+      continue;
+    }
+    d.gated.promote(1).value();
+    CHECK(d.write_in(1).ok() && d.db->Flush({}).ok() && d.write_in(1).ok());
+    CHECK(d.reopen(d.path).ok() && d.write_in(1).ok() && d.end() == (LogPosition{1, 4}));
+    check_replicates(d);
+  }
+}
+
+static void older_copy_is_announced_to_tenure() {
+  using tenure::PositionKind;
+  const auto d = std::make_shared<Database>();
+  const auto copy = [&] {
+    const std::string path = new_path();
+    rocksdb::Checkpoint* checkpoint = nullptr;
+    CHECK(rocksdb::Checkpoint::Create(d->db.get(), &checkpoint).ok());
+    CHECK(std::unique_ptr<rocksdb::Checkpoint>(checkpoint)->CreateCheckpoint(path).ok());
+    return path;
+  };
+  d->gated.promote(1).value();
+  const std::string older = copy();
+  CHECK(d->write_in(1).ok());
+  const std::string equal = copy();
+  d->gated.follow(1);
+  CHECK(d->gated.resync(1, [&] { return d->reopen(equal); }).ok());
+  CHECK(d->gated.position().kind == PositionKind::At);
+  CHECK(d->gated.resync(1, [&] { return d->reopen(older); }).ok());
+  CHECK(d->end() == (LogPosition{1, 1}) && d->gated.position().kind == PositionKind::Resyncing);
+  CHECK(d->gated.position().kind == PositionKind::At);
+
+  // The host's own calls have not kept the news from Tenure.
+  tenure::Node node = tenure::Node::open().value();
+  tenure::ReplicaOptions options;
+  options.address = "a:1";
+  tenure::Replica replica = tenure::Replica::open(node, "g", d, options).value();
+  replica.start().value();
+  WAIT_UNTIL(d->resyncing_reports == 1);
+}
+
 static void slow_read_delays_no_change_of_role() {
   Database d;
   d.gated.follow(1);
@@ -326,10 +482,9 @@ static void what_cannot_be_replicated_is_rejected() {
   rocksdb::Options options;
   options.create_if_missing = true;
   rocksdb::DBWithTTL* with_ttl = nullptr;
-  rocksdb::DB* lenient = nullptr;
   CHECK(rocksdb::DBWithTTL::Open(options, new_path(), &with_ttl).ok());
   options.wal_recovery_mode = rocksdb::WALRecoveryMode::kSkipAnyCorruptedRecords;
-  CHECK(rocksdb::DB::Open(options, new_path(), &lenient).ok());
+  rocksdb::DB* const lenient = open_plain(options, new_path()).release();
   for (rocksdb::DB* db : {static_cast<rocksdb::DB*>(with_ttl), lenient}) {
     CHECK(GatedDB().open(db, db->DefaultColumnFamily()).IsNotSupported());
     delete db;
@@ -390,7 +545,7 @@ static void what_bypasses_the_wal_is_rejected() {
     rocksdb::DB* plain = nullptr;
     rocksdb::TransactionDB* transactional = nullptr;
     if (i < 2)
-      CHECK(rocksdb::DB::Open(options, new_path(), &plain).ok());
+      plain = open_plain(options, new_path()).release();
     else
       CHECK(rocksdb::TransactionDB::Open(options, prepared, new_path(), &transactional).ok());
     const std::unique_ptr<rocksdb::DB> db(i < 2 ? plain : transactional);
@@ -410,12 +565,10 @@ static void reader_leaves_the_files_of_the_owner_alone() {
   const rocksdb::Options options;
   CHECK(rocksdb::WriteStringToFile(options.env, "", marker).ok());
   for (const bool is_secondary : {false, true}) {
-    rocksdb::DB* raw = nullptr;
-    if (is_secondary)
-      CHECK(rocksdb::DB::OpenAsSecondary(options, path, new_path(), &raw).ok());
-    else
-      CHECK(rocksdb::DB::OpenForReadOnly(options, path, &raw).ok());
-    const std::unique_ptr<rocksdb::DB> reader(raw);
+    const auto reader = opened_by([&](auto* out) {
+      return is_secondary ? rocksdb::DB::OpenAsSecondary(options, path, new_path(), out)
+                          : rocksdb::DB::OpenForReadOnly(options, path, out);
+    });
     CHECK(GatedDB().open(reader.get(), reader->DefaultColumnFamily()).IsNotSupported());
     CHECK(options.env->FileExists(marker).ok());
   }
@@ -700,6 +853,9 @@ int main(int argc, char** argv) {
   reader_leaves_the_files_of_the_owner_alone();
   what_cannot_be_replicated_is_rejected();
   permit_of_another_gate_is_rejected();
+  bad_requests_are_no_sign_of_a_hang();
+  options_are_rejected_or_replicate();
+  older_copy_is_announced_to_tenure();
   for (const Kind kind : {Kind::Plain, Kind::Pessimistic, Kind::Optimistic}) {
     g_kind = kind;
     fprintf(stderr, "database kind %d\n", static_cast<int>(kind));
@@ -707,6 +863,7 @@ int main(int argc, char** argv) {
     promotion_is_one_synced_batch();
     failure_stops_writes_until_the_database_is_reopened();
     unknown_column_family_is_rejected_before_it_is_written();
+    bad_request_is_rejected_before_it_is_logged();
     slow_read_delays_no_change_of_role();
     resync_behind_a_slow_read_delays_no_change_of_role();
     writes_are_synced_as_the_group_promises();

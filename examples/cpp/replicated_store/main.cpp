@@ -99,16 +99,21 @@ class Store : public tenure::ReplicaHost {
     rocksdb::Options options;
     options.create_if_missing = true;
     options.WAL_ttl_seconds = 3600;
+#if ROCKSDB_MAJOR >= 10
+    check(rocksdb::DB::Open(options, "db", &db_));
+#else
     rocksdb::DB* db = nullptr;
     check(rocksdb::DB::Open(options, "db", &db));
     db_.reset(db);
-    return gated_.open(db, db->DefaultColumnFamily());
+#endif
+    return gated_.open(db_.get(), db_->DefaultColumnFamily());
   }
 
   // After a failed write, RocksDB must be reopened. A failure to do so ends the process.
   void check_storage() {
+    if (!gated_.has_failed()) return;
     // A damaged copy is resyncing, and is replaced instead.
-    if (!gated_.has_failed() || gated_.position().kind == tenure::PositionKind::Resyncing) return;
+    if (gated_.log_position().kind == tenure::PositionKind::Resyncing) return;
     replica_->report_unhealthy("cannot write to the database").value();
     do std::this_thread::sleep_for(1s);
     while (!gated_.probe_storage().ok());
@@ -174,7 +179,7 @@ class Store : public tenure::ReplicaHost {
   void pull(const tenure::Upstream& primary, uint64_t epoch) {
     Message response;
     try {
-      const tenure::LogPosition end = gated_.position().log;
+      const tenure::LogPosition end = gated_.log_position().log;
       response =
           rpc::call(primary.address, {"pull", to_string(epoch), to_string(primary.replica_id),
                                       to_string(end.epoch), to_string(end.offset)});

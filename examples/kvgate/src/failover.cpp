@@ -19,6 +19,9 @@ Result<Position> Failover::position(std::string_view) {
   LogPosition end;
   const rocksdb::Status status = server_.storage().persisted_position(end);
   if (!status.ok()) return Error(Status::Io, "cannot write to the database: " + status.ToString());
+  // GatedDB knows whether a full sync has loaded an older copy since the last call.
+  if (server_.storage().gated().position().kind == tenure::PositionKind::Resyncing)
+    return Position::resyncing();
   return Storage::is_empty(end) ? Position::empty() : Position::at(end.epoch, end.offset);
 }
 

@@ -53,6 +53,19 @@ rocksdb::Options database_options() {
   return options;
 }
 
+// Calls `open` with the kind of output that DB::Open() has in this release of RocksDB.
+template <class Open>
+rocksdb::Status open_into(std::unique_ptr<rocksdb::DB>& db, Open open) {
+#if ROCKSDB_MAJOR >= 10
+  return open(&db);
+#else
+  rocksdb::DB* raw = nullptr;
+  const rocksdb::Status status = open(&raw);
+  db.reset(raw);
+  return status;
+#endif
+}
+
 LoggedBatch logged(rocksdb::BatchResult result) {
   LoggedBatch batch;
   batch.sequence = result.sequence;
@@ -83,13 +96,12 @@ bool Storage::open(const Settings& settings, Gatekeeper* gate, std::string& erro
 }
 
 bool Storage::open_database(std::string& error) {
-  rocksdb::DB* db = nullptr;
-  const rocksdb::Status status = rocksdb::DB::Open(database_options(), settings_.path, &db);
+  const rocksdb::Status status = open_into(
+      db_, [&](auto* out) { return rocksdb::DB::Open(database_options(), settings_.path, out); });
   if (!status.ok()) {
     error = "cannot open the database in " + settings_.path + ": " + status.ToString();
     return false;
   }
-  db_.reset(db);
   synced_.store(0);
   {
     std::lock_guard<std::mutex> guard(mutex_);
@@ -97,7 +109,7 @@ bool Storage::open_database(std::string& error) {
     fingerprints_ = {};
   }
   if (!write_format_marker(error)) return false;
-  const rocksdb::Status opened = gated_.open(db, db->DefaultColumnFamily());
+  const rocksdb::Status opened = gated_.open(db_.get(), db_->DefaultColumnFamily());
   if (!opened.ok()) error = "cannot read the database's epoch: " + opened.ToString();
   return opened.ok();
 }
@@ -152,7 +164,7 @@ rocksdb::Status Storage::persisted_position(LogPosition& position) {
     std::lock_guard<std::mutex> guard(mutex_);
     if (!failure_.ok()) return failure_;
   }
-  position = gated_.position().log;
+  position = gated_.log_position().log;
   if (gated_.has_failed()) return rocksdb::Status::IOError("a write has failed");
   return sync_log();
 }
@@ -219,6 +231,8 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
     const bool is_superseded = outcome.epoch != 0 && outcome.epoch < storage_.gated_.epoch();
     return rejected(is_superseded ? "superseded" : "not_primary");
   }
+  // The reply is the error, whatever the verdict.
+  if (tenure::GatedDB::is_bad_request(status)) static_cast<void>(finish());
   return failed(status);
 }
 
@@ -358,11 +372,13 @@ bool Storage::replace(const std::string& path, uint64_t min_epoch, std::string& 
   error.clear();
   uint64_t epoch = 0;
   {
-    rocksdb::DB* raw = nullptr;
-    rocksdb::Status status = rocksdb::DB::OpenForReadOnly(rocksdb::Options(), path, &raw);
-    const std::unique_ptr<rocksdb::DB> received(raw);
+    std::unique_ptr<rocksdb::DB> received;
+    rocksdb::Status status = open_into(received, [&](auto* out) {
+      return rocksdb::DB::OpenForReadOnly(rocksdb::Options(), path, out);
+    });
     if (status.ok())
-      status = tenure::GatedDB::stored_epoch(raw, raw->DefaultColumnFamily(), &epoch);
+      status =
+          tenure::GatedDB::stored_epoch(received.get(), received->DefaultColumnFamily(), &epoch);
     if (!status.ok()) {
       error = "cannot open the received snapshot: " + status.ToString();
       return false;

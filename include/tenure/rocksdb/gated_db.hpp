@@ -18,6 +18,7 @@
 
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/db.h>
+#include <rocksdb/table.h>
 #include <rocksdb/utilities/transaction.h>
 #include <rocksdb/utilities/write_batch_with_index.h>
 
@@ -58,6 +59,8 @@ class GatedDB {
   rocksdb::Status open(rocksdb::DB* db, rocksdb::ColumnFamilyHandle* family,
                        const Families& families = {}) {
     if (rocksdb::Status status = check_options(db); !status.ok()) return status;
+    if (const char* reason = FamilyRules(*db, family).unwritable)
+      return rocksdb::Status::NotSupported(reason);
     uint64_t epoch = 0;
     if (rocksdb::Status status = stored_epoch(db, family, &epoch); !status.ok()) return status;
     if (rocksdb::Status status = recover_from_failure(db); !status.ok()) return status;
@@ -65,8 +68,10 @@ class GatedDB {
     const std::lock_guard lock(mutex_);
     db_ = db;
     family_ = family;
-    family_ids_ = ids_of(families);
+    describe_families(families);
     epoch_ = epoch;
+    if (LogPosition{epoch, db->GetLatestSequenceNumber()} < closed_at_)
+      owes_resyncing_.to_anyone = owes_resyncing_.to_tenure = true;
     health_ = has_marker(db, Health::Damaged) ? Health::Damaged : Health::Sound;
     has_unsynced_ = db->GetLatestSequenceNumber() != 0;
     is_open_ = true;
@@ -80,8 +85,10 @@ class GatedDB {
     {
       const std::lock_guard wait(readers_);
     }
-    wait_for_writes();
-    if (was_open) store_marker();
+    const std::lock_guard lock(mutex_);
+    if (!was_open) return;
+    closed_at_ = {epoch_, db_->GetLatestSequenceNumber()};
+    store_marker();
   }
 
   /// Names the column families that batches may write, besides the default one and that of the
@@ -89,7 +96,7 @@ class GatedDB {
   /// rejected, because RocksDB would log it and then apply only a part of it.
   void set_families(const Families& families) {
     const std::lock_guard lock(mutex_);
-    family_ids_ = ids_of(families);
+    if (is_open_) describe_families(families);
   }
 
   /// Sets the gate. Call it once, before Replica::start() or any other change of role. Outside a
@@ -102,10 +109,22 @@ class GatedDB {
     if (gate.ref() != nullptr && !gate.in_group()) role_ = Role::Any;
   }
 
-  /// Implements ReplicaHost::position(): returns the epoch and the latest sequence number, read as
-  /// one pair. In an `fsync` group, it covers only what is synced. The position is *resyncing*
-  /// from the time that a replicated batch has been applied in part until the next resync().
+  /// Implements ReplicaHost::position(): returns log_position(), but *resyncing* once after open()
+  /// has replaced the database with an older copy. Tenure might otherwise not notice that the copy
+  /// lacks writes that this server has confirmed.
   Position position() const {
+    const Position current = log_position();
+    // A call that the host makes for its own purposes must not keep the news from Tenure.
+    const bool is_owed = owes_resyncing_.to_anyone.exchange(false);
+    const bool is_news =
+        detail::is_reporting_position ? owes_resyncing_.to_tenure.exchange(false) : is_owed;
+    return is_news ? Position::resyncing() : current;
+  }
+
+  /// Returns the epoch and the latest sequence number, read as one pair, for the host's own
+  /// replication. In an `fsync` group, it covers only what is synced. The position is *resyncing*
+  /// from the time that a replicated batch has been applied in part until the next resync().
+  Position log_position() const {
     for (;; sync_backlog()) {
       const std::shared_lock lock(mutex_);
       if (!is_open_) return Position::resyncing();
@@ -213,6 +232,7 @@ class GatedDB {
   /// | `TryAgain` | RocksDB stalls writes, and `no_slowdown` is set. Nothing was written. |
   /// | `Incomplete` | The outcome is unknown: it may be written, and a failover may discard it. |
   /// | `NotSupported` | Replicas could not receive it, as with `disableWAL` in a group. |
+  /// | `InvalidArgument` | RocksDB would log the batch and then not apply all of it. |
   /// | any other | The error of RocksDB. |
   rocksdb::Status write(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
     return write_owned({options, batch});
@@ -265,7 +285,7 @@ class GatedDB {
     if (!is_open_) return closed();
     if (has_failed()) return failed();
     if (options.disableWAL && role_epoch_) return needs_wal();
-    BatchReader contents(family_, &family_ids_);
+    BatchReader contents(family_, &families_);
     if (rocksdb::Status status = contents.read(*batch); !status.ok()) return status;
     if (is_stale(stamp)) return stale(stamp);
     if (stamp > epoch_ && contents.record != stamp) {
@@ -285,8 +305,12 @@ class GatedDB {
     // A TransactionDB would wait for row locks, and cannot parse the batches of its own WAL.
     const rocksdb::Status status = store(db_->GetRootDB(), {options, batch}, stamp);
     replicated_at_ = Clock::now();
-    // RocksDB stops in the middle of a batch that names a column family that was dropped.
-    if (!status.ok() && db_->GetLatestSequenceNumber() >= next) fail(Health::Damaged);
+    // RocksDB stops in the middle of a batch that names a column family that was dropped. Newer
+    // releases then keep the sequence number, although the memtable has a part of the batch.
+    if (!status.ok() && (db_->GetLatestSequenceNumber() >= next ||
+                         status.ToString().find("Invalid column family") != std::string::npos)) {
+      fail(Health::Damaged);
+    }
     return status;
   }
 
@@ -331,6 +355,12 @@ class GatedDB {
   static bool is_storage_failure(const rocksdb::Status& status) {
     return status.IsIOError() || status.IsCorruption() ||
            status.severity() != rocksdb::Status::kNoError;
+  }
+
+  /// Returns whether a write's status means that the request was at fault. Its permit then needs
+  /// finish(), because a dropped permit counts as a sign that the storage hangs.
+  static bool is_bad_request(const rocksdb::Status& status) {
+    return status.IsInvalidArgument() || status.IsNotSupported();
   }
 
   /// Reads the epoch record of any database, such as a checkpoint. Sets `epoch` to 0 without one.
@@ -410,15 +440,45 @@ class GatedDB {
     std::unique_lock<FairMutex> exclusive_;
   };
 
+  // What a column family accepts. RocksDB checks these rules only after it has logged a batch.
+  struct FamilyRules {
+    FamilyRules(rocksdb::DB& db, rocksdb::ColumnFamilyHandle* family)
+        : id(family->GetID()), comparator(family->GetComparator()) {
+      const rocksdb::Options options = db.GetOptions(family);
+      can_merge = options.merge_operator != nullptr;
+      can_delete_range = options.table_factory->IsDeleteRangeSupported();
+      if (is_ingest_only(options, 0)) unwritable = "unset disallow_memtable_writes";
+      // The WAL would refer to blob files that replicas do not have.
+      if (writes_blobs_directly(options, 0)) unwritable = "unset enable_blob_direct_write";
+    }
+    // The first overload of each pair applies if this release of RocksDB has the option.
+    template <class Options>
+    static auto is_ingest_only(const Options& o, int) -> decltype(o.disallow_memtable_writes) {
+      return o.disallow_memtable_writes;
+    }
+    static bool is_ingest_only(const rocksdb::Options&, long) { return false; }
+    template <class Options>
+    static auto writes_blobs_directly(const Options& o, int)
+        -> decltype(o.enable_blob_direct_write) {
+      return o.enable_blob_direct_write;
+    }
+    static bool writes_blobs_directly(const rocksdb::Options&, long) { return false; }
+
+    uint32_t id;
+    const rocksdb::Comparator* comparator;
+    bool can_merge, can_delete_range;
+    const char* unwritable = nullptr;
+  };
+
   // Finds a batch's stamp, and its effect on the epoch record in `family`, unless that is null.
-  // Rejects a column family that is not in `family_ids`, unless that is null.
+  // Rejects a record that breaks the rules of `families`, unless that is null.
   class BatchReader : public rocksdb::WriteBatch::Handler {
     using Bytes = const rocksdb::Slice&;
 
    public:
     explicit BatchReader(rocksdb::ColumnFamilyHandle* family,
-                         const std::vector<uint32_t>* family_ids = nullptr)
-        : family_(family), family_ids_(family_ids) {}
+                         const std::vector<FamilyRules>* families = nullptr)
+        : family_(family), families_(families) {}
 
     bool has_log_data = false;
     std::optional<uint64_t> stamp;
@@ -440,14 +500,18 @@ class GatedDB {
         const Result<uint64_t> epoch = read_epoch({value.data(), value.size()});
         record = epoch ? *epoch : 0;
       }
-      return check_family(id);
+      return check_key(id, key);
     }
     rocksdb::Status DeleteCF(uint32_t id, Bytes key) override {
       if (is_record(id, key)) record = 0;
-      return check_family(id);
+      return check_key(id, key);
     }
     rocksdb::Status SingleDeleteCF(uint32_t id, Bytes key) override { return DeleteCF(id, key); }
-    rocksdb::Status MergeCF(uint32_t id, Bytes key, Bytes) override { return DeleteCF(id, key); }
+    rocksdb::Status MergeCF(uint32_t id, Bytes key, Bytes) override {
+      if (const FamilyRules* rules = find(id); rules != nullptr && !rules->can_merge)
+        return rocksdb::Status::NotSupported("Merge needs a merge_operator");
+      return DeleteCF(id, key);
+    }
 #if ROCKSDB_MAJOR > 7 || (ROCKSDB_MAJOR == 7 && ROCKSDB_MINOR >= 8)
     rocksdb::Status PutEntityCF(uint32_t id, Bytes key, Bytes) override {
       return DeleteCF(id, key);
@@ -459,11 +523,20 @@ class GatedDB {
     }
 #endif
     rocksdb::Status DeleteRangeCF(uint32_t id, Bytes begin, Bytes end) override {
-      if (is_record(id, kEpochKey) && family_->GetComparator()->Compare(begin, kEpochKey) <= 0 &&
-          family_->GetComparator()->Compare(kEpochKey, end) < 0) {
+      for (const rocksdb::Slice& key : {begin, end})
+        if (rocksdb::Status status = check_key(id, key); !status.ok()) return status;
+      const FamilyRules* const rules = find(id);
+      if (rules == nullptr) return rocksdb::Status::OK();
+      if (!rules->can_delete_range)
+        return rocksdb::Status::NotSupported("the table format has no DeleteRange");
+      // An empty range gets a sequence number during a recovery, but none when it is written.
+      if (rules->comparator->CompareWithoutTimestamp(begin, end) >= 0)
+        return rocksdb::Status::InvalidArgument("the range of a DeleteRange is empty or reversed");
+      if (is_record(id, kEpochKey) && rules->comparator->Compare(begin, kEpochKey) <= 0 &&
+          rules->comparator->Compare(kEpochKey, end) < 0) {
         record = 0;
       }
-      return check_family(id);
+      return rocksdb::Status::OK();
     }
     // A TransactionDB starts each batch with this marker.
     rocksdb::Status MarkNoop(bool) override { return rocksdb::Status::OK(); }
@@ -481,16 +554,26 @@ class GatedDB {
     bool is_record(uint32_t id, Bytes key) const {
       return key == kEpochKey && family_ != nullptr && id == family_->GetID();
     }
-    rocksdb::Status check_family(uint32_t id) const {
-      if (id == 0 || family_ids_ == nullptr || id == family_->GetID() ||
-          std::find(family_ids_->begin(), family_ids_->end(), id) != family_ids_->end()) {
-        return rocksdb::Status::OK();
+    const FamilyRules* find(uint32_t id) const {
+      if (families_ == nullptr) return nullptr;
+      const auto has_id = [id](const FamilyRules& rules) { return rules.id == id; };
+      const auto found = std::find_if(families_->begin(), families_->end(), has_id);
+      return found == families_->end() ? nullptr : &*found;
+    }
+    rocksdb::Status check_key(uint32_t id, Bytes key) const {
+      if (families_ == nullptr) return rocksdb::Status::OK();
+      const FamilyRules* const rules = find(id);
+      if (rules == nullptr) {
+        return rocksdb::Status::NotFound("column family " + std::to_string(id) +
+                                         "; create it, and pass it to set_families()");
       }
-      return rocksdb::Status::NotFound("column family " + std::to_string(id) +
-                                       "; create it, and pass it to set_families()");
+      if (rules->unwritable != nullptr) return rocksdb::Status::NotSupported(rules->unwritable);
+      if (key.size() < rules->comparator->timestamp_size())
+        return rocksdb::Status::InvalidArgument("a key has no timestamp");
+      return rocksdb::Status::OK();
     }
     rocksdb::ColumnFamilyHandle* const family_;
-    const std::vector<uint32_t>* const family_ids_;
+    const std::vector<FamilyRules>* const families_;
     bool is_two_phase_ = false;
   };
 
@@ -499,6 +582,9 @@ class GatedDB {
     if (options.unordered_write) return rocksdb::Status::NotSupported("unset unordered_write");
     if (options.manual_wal_flush) return rocksdb::Status::NotSupported("unset manual_wal_flush");
     if (options.allow_mmap_writes) return rocksdb::Status::NotSupported("unset allow_mmap_writes");
+    // The statistics would consume sequence numbers, on replicas too.
+    if (options.persist_stats_to_disk)
+      return rocksdb::Status::NotSupported("unset persist_stats_to_disk");
     // After such a recovery, the sequence number covers records that are missing.
     if (options.wal_recovery_mode == rocksdb::WALRecoveryMode::kSkipAnyCorruptedRecords)
       return rocksdb::Status::NotSupported("set wal_recovery_mode to kPointInTimeRecovery");
@@ -522,10 +608,9 @@ class GatedDB {
     return options.compaction_filter_factory != nullptr &&
            options.compaction_filter_factory->IsInstanceOf("TtlCompactionFilterFactory");
   }
-  static std::vector<uint32_t> ids_of(const Families& families) {
-    std::vector<uint32_t> ids;
-    for (const rocksdb::ColumnFamilyHandle* family : families) ids.push_back(family->GetID());
-    return ids;
+  void describe_families(const Families& families) {
+    families_ = {{*db_, db_->DefaultColumnFamily()}, {*db_, family_}};
+    for (rocksdb::ColumnFamilyHandle* family : families) families_.emplace_back(*db_, family);
   }
 
   // A fault that outlasts the process leaves an empty file, which even a full disk can create.
@@ -655,6 +740,11 @@ class GatedDB {
     Permit permit = gate.enter();
     Borrow borrow = permit.borrow();
     const rocksdb::Status status = write_borrowed(write, borrow);
+    if (is_bad_request(status)) {
+      // The error reveals no data, so the verdict does not matter.
+      static_cast<void>(finish(permit));
+      return status;
+    }
     // A conflict reveals another write, which may not be replicated.
     if (!status.ok() && !status.IsBusy()) return status;
     return finish(permit) == Verdict::Held ? status : uncertain();
@@ -705,7 +795,7 @@ class GatedDB {
     if (is_stale(epoch)) return stale(epoch);
     if (!write.batch->GetWalTerminationPoint().is_cleared())
       return rocksdb::Status::NotSupported("the batch has a WAL termination point");
-    BatchReader contents(family_, &family_ids_);
+    BatchReader contents(family_, &families_);
     rocksdb::Status status = contents.read(*write.batch);
     if (!status.ok()) return status;
     if (epoch > epoch_) {
@@ -751,13 +841,19 @@ class GatedDB {
   // Whether the WAL may have a batch that was written without a sync.
   mutable std::atomic<bool> has_unsynced_{false};
   mutable std::atomic<Health> health_{Health::Sound};
+  // Who has not been told yet that the log went back.
+  mutable struct {
+    std::atomic<bool> to_tenure{false}, to_anyone{false};
+  } owes_resyncing_;
   std::atomic<Clock::time_point> replicated_at_{Clock::time_point::min()};
   // Shared during a write, and exclusive to change the members below. `is_open_` and
   // `role_` also change before the lock is taken.
   mutable FairMutex mutex_;
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
-  std::vector<uint32_t> family_ids_;
+  std::vector<FamilyRules> families_;
+  // The end of the log at the last close().
+  LogPosition closed_at_;
   std::atomic<bool> is_open_{false};
   std::atomic<uint64_t> epoch_{0};
   std::atomic<Role> role_{Role::Detached};

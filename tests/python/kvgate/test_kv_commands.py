@@ -188,12 +188,17 @@ def test_apply_batch_passes_the_gate(server: Server) -> None:
         log = client.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 10)
         assert [epoch for _, _, epoch in log] == [2]
         other_family = raw[:12] + b"\x05\x07" + raw[13:]
-        for broken in (b"", b"short", raw[:-1], other_family, struct.pack("<QI", 0, 9)):
+        merge = raw[:12] + b"\x02" + raw[13:]
+        first, last = (bytes([len(key)]) + key for key in sorted(map(stored, (b"a", b"b"))))
+        ranges = [struct.pack("<QI", 0, 1) + b"\x0f" + last + end for end in (first, last)]
+        too_few = struct.pack("<QI", 0, 9)
+        for broken in (b"", b"short", raw[:-1], other_family, too_few, merge, *ranges):
             with pytest.raises(redis.ResponseError, match="write failed"):
                 client.execute_command("APPLYBATCH", broken)
         with pytest.raises(redis.ResponseError, match="internal keys"):
             client.execute_command("APPLYBATCH", batch((b"!tenure/epoch", b"9")))
         assert server.replication()["log_epoch"] == 2
+        assert client.set("afterwards", "value")
 
 
 def test_migrated_batch_is_restamped(

@@ -21,6 +21,7 @@ SUITES = {
     "etcd": "conformance of the etcd backend",
     "redis": "the Redis module under faults, and stock Sentinel",
     "postgres": "the PostgreSQL extension under faults",
+    "rocksdb": "GatedDB and the C++ examples on the newest RocksDB",
     "kubernetes": "the Helm chart; needs the cluster of tests/python/kubernetes/cluster.sh",
     "sql": "needs PostgreSQL, its drivers or pgbouncer",
     "browser": "needs Chromium",
