@@ -36,6 +36,8 @@ static struct {
   uint64_t promote_epoch;  // 0 unless `promote` is waiting.
   tenure_position position;
   bool is_promoted, is_loading, is_frozen;
+  // A snapshot may lack writes that came after the last `position` call, and load before the next.
+  bool owes_resyncing;
 } shared = {.mutex = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
 
 // Role changes, on the main thread
@@ -94,7 +96,10 @@ static void on_loading(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t pha
   health_on_loading(phase);
   pthread_mutex_lock(&shared.mutex);
   shared.is_loading = phase == REDISMODULE_SUBEVENT_LOADING_REPL_START;
-  if (shared.is_loading) shared.position.kind = TENURE_POSITION_KIND_RESYNCING;
+  if (shared.is_loading) {
+    shared.position.kind = TENURE_POSITION_KIND_RESYNCING;
+    if (shared.position.epoch != 0) shared.owes_resyncing = true;
+  }
   shared.is_pending = true;  // The new data may have another epoch.
   pthread_cond_broadcast(&shared.changed);
   pthread_mutex_unlock(&shared.mutex);
@@ -141,6 +146,8 @@ static int32_t position(void* user, tenure_bytes group, tenure_position* out, te
   pthread_mutex_lock(&shared.mutex);
   wait_for_main_thread(false);
   *out = shared.position;
+  if (shared.owes_resyncing) out->kind = TENURE_POSITION_KIND_RESYNCING;
+  shared.owes_resyncing = false;
   pthread_mutex_unlock(&shared.mutex);
   return TENURE_OK;
 }

@@ -13,7 +13,7 @@ import redis
 import redis_faults
 from history import Write
 from redis_faults import downtime_s, measure
-from redis_group import FAILURE_TIMEOUT_MS, Layout, Manager, connect, wait_for
+from redis_group import FAILURE_TIMEOUT_MS, GROUP, Layout, Manager, connect, wait_for
 
 from paths import ROOT
 from tenure.host_conformance import checks, run
@@ -167,3 +167,18 @@ def test_write_after_the_lease_has_expired_is_not_acknowledged(start_group, earl
 )
 def test_module_passes_the_conformance_kit(adapter, check, tmp_path):
     run(adapter, check, tmp_path, timeout=LIMIT)
+
+
+def test_full_resynchronization_between_two_reads_is_reported(start_group):
+    group = start_group("--enable-debug-command", "yes")
+    primary = group.write("SET", "key", "value")
+    group.wait_converged()
+    # Each replica now reads its position every 2 s, and loads a snapshot within milliseconds.
+    group.operator.groups.alter(GROUP, lag_limit=40)
+    group.call(primary, "CONFIG", "SET", "repl-diskless-sync-delay", "0")
+    before = group.status()["rev"]
+    group.call(primary, "DEBUG", "CHANGE-REPL-ID")
+    group.call(primary, "CLIENT", "KILL", "TYPE", "replica")
+    # The group changes twice: a replica becomes unproven, and is then proven again.
+    wait_for(lambda: group.status()["rev"] >= before + 2, "the report of the resynchronization")
+    assert group.wait_converged() == primary
