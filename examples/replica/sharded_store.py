@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import tenure
-from tenure.demo.store import RETRY_DELAY_S, Change, Store, call, main, start_thread
+from tenure.demo.store import RETRY_DELAY_S, Change, Store, call, check_change, main, start_thread
 from tenure.errors import AgainError
 from tenure.replica import Position, Upstream
 from tenure.shards import CopyOutcome, CopyProgress, ShardCopy, key_slot
@@ -59,6 +59,7 @@ class ShardedStore(Store):
 
     def on_set(self, key: str, value: str | None) -> None:
         """Writes a key if this node is the primary of its shard."""
+        check_change(key, value)
         with self.shards.enter(key_slot(key)) as permit:
             self.commit(permit, [(key, value)])
 

@@ -13,6 +13,7 @@
 // Stores only the end of its log. It is the only replica of its group, so it never replicates.
 class Database {
  public:
+  bool is_resyncing() { return false; }
   bool is_empty() { return end_of_log().second == 0; }
   bool is_applying() { return false; }
   void detach() {}

@@ -25,6 +25,7 @@ class Database {
  public:
   explicit Database(Network& network) : network_(network) {}
 
+  bool is_resyncing() { return false; }
   bool is_empty() { return epoch_ == 0; }
   bool is_applying() { return false; }
   std::pair<uint64_t, uint64_t> end_of_log() { return {epoch_, epoch_}; }

@@ -54,6 +54,14 @@ def call(address: str, *request: object) -> Any:
     return response["result"]
 
 
+def check_change(key: object, value: object) -> None:
+    """Rejects a malformed write. Call it before taking the permit, or storage gets the blame."""
+    for text in (key, "" if value is None else value):
+        if not isinstance(text, str):
+            raise TypeError(f"expected a string, not {text!r}")
+        text.encode()
+
+
 def start_thread(target: Callable[..., object], *arguments: object) -> None:
     """Runs a function in the background, for at most as long as the process."""
     threading.Thread(target=target, args=arguments, daemon=True).start()
@@ -225,6 +233,7 @@ class Store:
 
     def on_set(self, key: str, value: str | None) -> None:
         """Writes a key. Raises ``DeniedError`` unless this server is the primary."""
+        check_change(key, value)
         with self.replica.write() as permit:
             # A request that changes nothing may be the retry of one that no replica has.
             self.commit(permit, [] if self.on_get(key) == value else [(key, value)])

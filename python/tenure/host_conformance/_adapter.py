@@ -140,6 +140,32 @@ class Adapter(abc.ABC):
         """Deletes all that a client can, like ``FLUSHALL``. Optional: it enables one check."""
         raise NotImplementedError
 
+    def rewind(self, server: Server) -> None:
+        """Makes a running replica load a copy of its data that lacks the last write.
+
+        The replica must take the path of a full resynchronization, and have finished when this
+        returns. Optional: it enables one check.
+        """
+        raise NotImplementedError
+
+    def long_request(self, server: Server, seconds: float) -> None:
+        """Sends a request that keeps its permit for some time, but blocks no other request.
+
+        Optional: together with :meth:`invalid_request`, it enables one check.
+        """
+        raise NotImplementedError
+
+    def invalid_request(self, server: Server) -> None:
+        """Sends a write that the server rejects as late as it can, such as one of a wrong type.
+
+        It may raise. Optional: together with :meth:`long_request`, it enables one check.
+        """
+        raise NotImplementedError
+
+    def hung_disk(self, server: Server) -> contextlib.AbstractContextManager[None]:
+        """Blocks a server's writes to its disk during a block. Optional: it enables one check."""
+        raise NotImplementedError
+
     def shard(self, key: str) -> int:
         """Returns the shard of a key. The default is its Redis Cluster hash slot."""
         return key_slot(key)

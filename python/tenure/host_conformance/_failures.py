@@ -25,6 +25,26 @@ class Mistake(enum.Enum):
         "call report_link(false) when the connection to the primary breaks or cannot be made, "
         "after applying what was received, and report_link(true) when it works again",
     )
+    LATE_LINK = (
+        "a replica reports its broken link late, so an unreachable primary may keep its role",
+        "call report_link(false) from the code that sees the connection break, not from "
+        "position() or a slow timer",
+    )
+    UNANNOUNCED_RESYNC = (
+        "a replica loads an older copy of its data without returning resyncing, and is elected",
+        "after a full resynchronization, return resyncing from position() at least once, even "
+        "if the resynchronization has finished by then",
+    )
+    DROPPED_PERMIT = (
+        "the primary drops the permit of an invalid request, which looks like hung storage",
+        "if the request is at fault, end its permit with finish_observed(), or reject it before "
+        "taking the permit",
+    )
+    HIDDEN_HANG = (
+        "a primary whose storage hangs looks healthy, and is never replaced",
+        "take the permit before a request is queued, and drop it without a verdict if storage "
+        "has kept the request from running",
+    )
     UNGATED_WRITE = (
         "a deposed primary acknowledges writes without checking its lease",
         "get a permit from the group's gate for every write, and acknowledge the write only if "

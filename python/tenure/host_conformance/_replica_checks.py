@@ -28,6 +28,8 @@ _OUTAGE_S = 11.0
 _SOCKET_CAPACITY = 8_000_000
 """More bytes than fit between two servers. Linux lets a send buffer grow to 4 MiB by default."""
 _SNAPSHOT_SIZE = 1_000_000
+_LINK_REPORT_S = 1.0
+"""The default lag limit of ``sync`` mode, after which a silent replica counts as merely slow."""
 
 
 @scenario(g1="abc")
@@ -129,6 +131,115 @@ def broken_link(bed: Testbed, history: History) -> None:
             bed.note(f"closed the connections to {primary}, and refused new ones")
             bed.wait(lambda: bed.replica(replica)["link_down"], "a broken link", diagnose)
         bed.wait_healthy("g1")
+
+
+def _reports_link_promptly(bed: Testbed, primary: str) -> bool:
+    """Breaks the connections to the primary. Returns whether a replica reports that at once."""
+    replica = bed.other_than(primary)
+
+    def is_down() -> bool:
+        # A connection may have been in progress when the listener closed.
+        bed.network.discard()
+        return bool(bed.replica(replica)["link_down"])
+
+    def diagnose() -> Symptom | None:
+        evidence = f"{replica} keeps its session, but reports nothing while position() is idle"
+        return (Mistake.LATE_LINK, evidence) if bed.replica(replica)["alive"] else None
+
+    bed.wait(lambda: not bed.replica(replica)["link_down"], "the link to be up")
+    with bed.network.proxies[primary].refusing():
+        bed.note(f"closed the connections to {primary}, and refused new ones")
+        broken = now()
+        bed.wait(is_down, "a broken link", diagnose)
+        return now() - broken < _LINK_REPORT_S
+
+
+@scenario(g1="abc", once=True)
+def prompt_link(bed: Testbed, history: History) -> None:
+    """Like ``broken_link``, but ``position`` is hardly called, and the report must come at once."""
+    history.write()
+    with bed.without_failover("g1"):
+        bed.wait_replicated("g1")
+        # From here on, the calls of `position` are minutes apart in `async` mode.
+        bed.alter("g1", lag_limit=NO_LIMIT_S, failure_timeout=NO_LIMIT_S)
+        primary = bed.wait_healthy("g1")["primary"]
+        time.sleep(GRACE_S)
+        # A slow machine can delay one report, but hardly every report. A timer can be punctual by
+        # luck, but only in the first round: each later one starts just after the timer has fired.
+        _reports_link_promptly(bed, primary)
+        if not any(_reports_link_promptly(bed, primary) for _ in range(5)):
+            evidence = f"five reports in a row took more than {_LINK_REPORT_S:g} s"
+            raise bed.failure(Mistake.LATE_LINK, evidence)
+
+
+@scenario(g1="ab", mode="sync", applies=lambda adapter: implements(adapter, "rewind"))
+def quick_resync(bed: Testbed, history: History) -> None:
+    """A replica loads a copy without a write that it has confirmed, and the primary crashes."""
+    # A call of `position` between the write and the load reveals the older copy by luck.
+    for _ in range(4):
+        bed.wait_replicated("g1")
+        old = bed.wait_healthy("g1")["primary"]
+        name = bed.other_than(old)
+        history.write(1)
+        bed.network.hold()
+        if not bed.attempt(bed.adapter.rewind, name):
+            raise bed.inconclusive(bed.last_error)
+        bed.note(f"{name} loaded an older copy")
+        bed.kill(old)
+        bed.network.discard()
+        bed.wait(lambda: bed.status("g1")["primary"] != old, "an election")  # noqa: B023
+        happens(lambda: bed.status("g1")["primary"], GRACE_S)
+        bed.start(old)
+        bed.wait_healthy("g1")
+        history.verify(Mistake.UNANNOUNCED_RESYNC)
+
+
+@scenario(
+    g1="abc",
+    once=True,
+    applies=lambda a: implements(a, "long_request") and implements(a, "invalid_request"),
+)
+def invalid_requests(bed: Testbed, history: History) -> None:
+    """Clients send only invalid requests beside a long one. The primary must count as healthy."""
+    history.write()
+    with bed.without_failover("g1"), ThreadPoolExecutor(1) as pool:
+        bed.alter("g1", failure_timeout=2 * GRACE_S)
+        primary = bed.wait_healthy("g1")["primary"]
+        long = pool.submit(bed.adapter.long_request, bed.servers[primary], 5 * GRACE_S)
+        bed.note(f"sent {primary} a long request")
+        while not futures.wait([long], SHORT_DELAY_S).done:
+            bed.attempt(bed.adapter.invalid_request, primary)
+            if "do not finish" in str(fault := bed.status("g1")["primary_fault"]):
+                raise bed.failure(Mistake.DROPPED_PERMIT, f"{primary} has the fault {fault}")
+        if error := long.exception():
+            raise bed.inconclusive(f"the long request failed: {error!r}")
+
+
+@scenario(g1="abc", once=True, applies=lambda adapter: implements(adapter, "hung_disk"))
+def hung_disk(bed: Testbed, history: History) -> None:
+    """The primary's disk hangs while clients keep writing. Tenure must see a fault."""
+    history.write()
+    history.protect("g1", Mistake.WRONG_POSITION)
+    with bed.without_failover("g1"), ThreadPoolExecutor(_QUEUED_WRITES) as pool:
+        bed.alter("g1", failure_timeout=2 * GRACE_S)
+        primary = bed.wait_healthy("g1")["primary"]
+        writes: list[futures.Future[bool]] = []
+
+        def has_fault() -> bool:
+            if sum(not write.done() for write in writes) < _QUEUED_WRITES:
+                writes.append(pool.submit(history.try_write, primary, history.new_key()))
+            status = bed.status("g1")
+            return bool(status["primary_fault"] or status["primary"] != primary)
+
+        def diagnose() -> Symptom | None:
+            # The control is that the primary keeps its lease.
+            failed = sum(write.done() and not write.result() for write in writes)
+            evidence = f"{primary} has failed {failed} writes, but shows no fault"
+            return (Mistake.HIDDEN_HANG, evidence) if failed else None
+
+        with bed.adapter.hung_disk(bed.servers[primary]):
+            bed.note(f"made the disk of {primary} hang")
+            bed.wait(has_fault, f"a fault of {primary}", diagnose)
 
 
 def _crash_with_tail(bed: Testbed, history: History, length: int) -> tuple[str, list[str]]:

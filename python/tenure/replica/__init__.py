@@ -96,7 +96,10 @@ class NoPosition(enum.Enum):
     EMPTY = "empty"
     """The replica has no data."""
     RESYNCING = "resyncing"
-    """A full resynchronization has started to replace the data, and has not finished."""
+    """A full resynchronization has started to replace the data, and has not finished.
+
+    Return it at least once for each, even if the resynchronization finishes between two calls.
+    """
     UNKNOWN = "unknown"
     """The replica has data, but cannot determine its offset."""
 
@@ -477,6 +480,7 @@ class Replica(NonCopyable):
 
         Report a broken link as soon as all that was received has been applied, and not before.
         After a proven exit of the primary, an ``async`` election waits for that report.
+        Call this from the code that sees the link break, not from ``position`` or a slow timer.
 
         The call never blocks, is cheap to repeat, and is allowed in callbacks.
         """

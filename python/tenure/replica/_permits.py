@@ -178,7 +178,8 @@ class GroupPermit(BasePermit):
     Call :meth:`finish_at` inside the permit's ``with`` block, and acknowledge the write only after
     it has returned. A block that ends normally without :meth:`finish_at`, :meth:`finish_observed`,
     :meth:`storage_failed` or :meth:`leave` raises ``MisuseError``. An exception leaves the block
-    without a verdict, so finish the permit before raising a refusal that depends on the data.
+    without a verdict, which says that storage has kept the request from running. If the request
+    was at fault, call :meth:`finish_observed` before raising.
 
     Each permit has its own verdict, even inside the block of another. To let a switchover wait for
     a whole transaction, take one permit, and pass it or a :meth:`borrow` to each write.

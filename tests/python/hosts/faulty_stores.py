@@ -17,9 +17,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "examples/replica")
 from sharded_store import ShardedStore, is_in
 
 import tenure.demo.store
-from tenure.demo.store import Store, call, main
+from tenure.demo.store import Store, call, check_change, main
 from tenure.errors import DeniedError, UncertainError
-from tenure.replica import EMPTY, Position
+from tenure.replica import EMPTY, RESYNCING, Position
 from tenure.shards import key_slot
 
 
@@ -49,6 +49,92 @@ class NoReplicaWait(ShardedStore):
 class SilentLink(Store):
     def report_link(self, is_up):
         pass
+
+
+class LinkFromPosition(Store):
+    is_link_up = True
+
+    def report_link(self, is_up):
+        self.is_link_up = is_up
+
+    def position(self, group):
+        self.replica.report_link(self.is_link_up)
+        return super().position(group)
+
+
+class LinkFromTimer(Store):
+    is_link_up = True
+
+    def report_link(self, is_up):
+        self.is_link_up = is_up
+
+    def join(self, node, address):
+        super().join(node, address)
+        spawn(self.report_periodically)
+
+    def report_periodically(self):
+        while True:
+            time.sleep(3)
+            self.replica.report_link(self.is_link_up)
+
+
+class Controlled(Store):
+    """A correct store that admits one write at a time, with the requests of the optional checks."""
+
+    owes_resyncing = False
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.writer, self.disk_works = threading.Lock(), threading.Event()
+        self.disk_works.set()
+
+    def position(self, group):
+        with self.lock:
+            is_owed, self.owes_resyncing = self.owes_resyncing, False
+            return RESYNCING if is_owed else super().position(group)
+
+    def on_rewind(self):
+        with self.transaction():
+            self.db.execute("DELETE FROM log WHERE n = (SELECT max(n) FROM log)")
+            self.owes_resyncing = True
+
+    def on_long(self, seconds):
+        with self.replica.write() as permit:
+            time.sleep(seconds)
+            self.commit(permit, [])
+
+    def on_disk(self, works):
+        self.disk_works.set() if works else self.disk_works.clear()
+
+    def commit(self, permit, changes):
+        if not self.writer.acquire(timeout=0.2):
+            self.give_up(permit)
+        try:
+            self.disk_works.wait()
+        finally:
+            self.writer.release()
+        super().commit(permit, changes)
+
+    def give_up(self, permit):
+        raise OSError("busy")
+
+
+class SilentRewind(Controlled):
+    def position(self, group):
+        return Store.position(self, group)
+
+
+class ValidatesUnderPermit(Controlled):
+    def on_set(self, key, value):
+        with self.replica.write() as permit:
+            check_change(key, value)
+            self.commit(permit, [(key, value)])
+
+
+class BusyWithVerdict(Controlled):
+    def give_up(self, permit):
+        permit.finish_observed(self.last_record().offset)
+        super().give_up(permit)
 
 
 class EarlyCopyFinish(ShardedStore):

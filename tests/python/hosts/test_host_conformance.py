@@ -6,6 +6,7 @@ import contextlib
 import re
 import resource
 import runpy
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -73,6 +74,11 @@ FAULTS = [
     ("UnreplicatedEpoch", Check("failover", "async"), Mistake.NOT_FOLLOWING),
     ("DeletableEpoch", Check("delete_all", "async"), Mistake.DELETABLE_EPOCH),
     ("SilentLink", Check("broken_link", "async"), Mistake.UNREPORTED_LINK),
+    ("LinkFromPosition", Check("prompt_link", "async"), Mistake.LATE_LINK),
+    ("LinkFromTimer", Check("prompt_link", "async"), Mistake.LATE_LINK),
+    ("SilentRewind", Check("quick_resync", "sync"), Mistake.UNANNOUNCED_RESYNC),
+    ("ValidatesUnderPermit", Check("invalid_requests", "async"), Mistake.DROPPED_PERMIT),
+    ("BusyWithVerdict", Check("hung_disk", "async"), Mistake.HIDDEN_HANG),
     ("KeptRole", Check("lagging_switchover", "async"), Mistake.KEPT_ROLE),
     ("UngatedWrite", Check("paused_primary", "async"), Mistake.UNGATED_WRITE),
     ("LateWrite", Check("late_write", "async"), Mistake.LATE_WRITE),
@@ -101,6 +107,10 @@ FAULTS = [
 ]
 
 
+def request(server, *words):
+    STORES["call"](f"{server.host}:{server.port}", *words)
+
+
 class Faulty(StoreAdapter):
     # These stores retry every 100 ms.
     patience = 15
@@ -113,7 +123,26 @@ class Faulty(StoreAdapter):
         process.terminate()
 
     def delete_all(self, server):
-        STORES["call"](f"{server.host}:{server.port}", "delete_all")
+        request(server, "delete_all")
+
+    def rewind(self, server):
+        request(server, "rewind")
+
+    def long_request(self, server, seconds):
+        with socket.create_connection((server.host, server.port), LIMIT) as peer:
+            peer.sendall(f'["long", {seconds}]\n'.encode())
+            assert b"result" in peer.recv(1000)
+
+    def invalid_request(self, server):
+        request(server, "set", ["not", "a", "key"], "value")
+
+    @contextlib.contextmanager
+    def hung_disk(self, server):
+        request(server, "disk", False)
+        try:
+            yield
+        finally:
+            request(server, "disk", True)
 
 
 def mistake_of(adapter, check, directory):
@@ -193,6 +222,20 @@ def test_lost_epoch_is_noticed_however_rarely_the_kit_polls(tmp_path, monkeypatc
 @pytest.mark.suite("slow")
 def test_observations_do_not_hide_a_failed_disk(tmp_path):
     run(Faulty("NeverUnhealthy"), Check("failed_disk", "sync"), tmp_path, timeout=LIMIT)
+
+
+@pytest.mark.suite("slow")
+@pytest.mark.parametrize(
+    "check",
+    [
+        Check("quick_resync", "sync"),
+        Check("invalid_requests", "async"),
+        Check("hung_disk", "async"),
+    ],
+    ids=str,
+)
+def test_correct_host_passes_the_optional_checks(check, tmp_path):
+    run(Faulty("Controlled"), check, tmp_path, timeout=LIMIT)
 
 
 @pytest.mark.suite("slow")
@@ -303,7 +346,14 @@ def test_optional_checks_need_the_adapter_to_support_them():
     adapter = StoreAdapter()
     adapter.has_disk = False
     omitted = set(checks(Faulty("DeletableEpoch"))) - set(checks(adapter))
-    assert {check.name for check in omitted} == {"clean_shutdown", "delete_all", "failed_disk"}
+    assert {check.name for check in omitted} == {
+        "clean_shutdown",
+        "delete_all",
+        "failed_disk",
+        "hung_disk",
+        "invalid_requests",
+        "quick_resync",
+    }
 
 
 def test_every_check_and_every_mistake_has_a_faulty_host():
