@@ -59,7 +59,7 @@ static void ttl_of_the_lock(const tenure::Node& node, tenure::Orchestrator& orch
   CHECK(orchestrator.schedule(schedule));
   CHECK(ttl_during_a_run(lock) < 1min);
   const auto fixed =
-      ttl_during_a_run(std::make_shared<tenure::LockAdapter<tenure::DistributedLock>>(lock));
+      ttl_during_a_run(std::make_shared<tenure::LockAdapter<tenure::DistributedLock>>(lock, 0ms));
   CHECK(fixed > 50min && fixed < 61min);
   CHECK(orchestrator.set_distributed_lock(nullptr));
 }
