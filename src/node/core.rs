@@ -204,7 +204,7 @@ impl NodeCore {
         // this lease checks that table, and so sees the loss. The session may already have reported
         // the loss when the grant's local deadline passed. In that case, do not notify the host
         // again.
-        let unnotified = session_state.filter(|s| s.grants.record_loss(token));
+        let unnotified = session_state.filter(|s| s.record_ledger_loss(token, reason));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
             // If the grant is a gate's lease, close the gate and release the lease. After a forced
             // release or revocation, the ledger grants that lease again only once the holder has
@@ -213,7 +213,7 @@ impl NodeCore {
         }
         self.gates.lease_lost(token);
         if let Some(state) = unnotified {
-            state.report_loss(session, key, token, reason);
+            state.announce_loss(0, session, key, token, reason);
         }
     }
 }

@@ -61,7 +61,7 @@ impl Session {
         let grants = state.grants.take_all();
         for (key, token) in &grants {
             state.notify(|node| node.grant_lost(*token));
-            state.report_loss(id, key.clone(), *token, LossReason::Closed);
+            state.report_loss(0, id, key.clone(), *token, LossReason::Closed);
         }
         if id.0 == 0 {
             return None;

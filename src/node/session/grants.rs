@@ -36,8 +36,7 @@ struct TrackedGrant {
     key: Key,
     ttl_ns: u64,
     reentrancy: Option<Box<Reentrancy>>,
-    /// Set for [`RenewalMode::Gate`]. A release then confirms that the holder has stopped.
-    is_gate_lease: bool,
+    renew: RenewalMode,
     warned: bool,
     start: LeaseStart,
     /// Set once the grant has expired in this view. No renewal can revive it.
@@ -261,7 +260,7 @@ impl Grants {
             key,
             ttl_ns,
             reentrancy: None,
-            is_gate_lease: renew == RenewalMode::Gate,
+            renew,
             warned: !auto_renewed,
             start,
             expired: false,
@@ -361,7 +360,7 @@ impl Grants {
     }
 
     /// Records a loss reported by the ledger. Returns whether the host still has to be notified.
-    pub(in crate::node) fn record_loss(&self, token: Token) -> bool {
+    pub(super) fn record_loss(&self, token: Token) -> bool {
         let mut stripe = self.stripe(token);
         if stripe.grants.remove(&token).is_none() {
             if stripe.early_losses.len() == EARLY_LOSSES_MAX {
@@ -489,12 +488,12 @@ impl Grants {
         self.stripe(token).grants.get(&token).map(|g| g.ttl_ns)
     }
 
-    /// Returns the TTL of a grant that session renewals extend, or `None` for any other grant.
+    /// Returns the TTL of an automatically renewed grant, or `None` for any other grant.
     pub(super) fn ttl_ns(&self, token: Token) -> Option<u64> {
         self.stripe(token)
             .grants
             .get(&token)
-            .filter(|g| matches!(g.start, LeaseStart::Session { .. }))
+            .filter(|g| g.renew != RenewalMode::Manual)
             .map(|g| g.ttl_ns)
     }
 
@@ -591,7 +590,8 @@ impl Grants {
     /// Removes the grants that the host may release itself, and returns them in any order.
     pub(super) fn take_all_but_gate_leases(&self) -> Vec<(Key, Token)> {
         let (mut stripes, _renewed) = self.lock_all();
-        let taken = stripes.iter_mut().flat_map(|p| p.grants.extract_if(|_, g| !g.is_gate_lease));
+        let is_ordinary = |_: &Token, g: &mut TrackedGrant| g.renew != RenewalMode::Gate;
+        let taken = stripes.iter_mut().flat_map(|p| p.grants.extract_if(is_ordinary));
         taken.map(|(token, g)| (g.key, token)).collect()
     }
 

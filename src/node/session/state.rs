@@ -181,6 +181,13 @@ pub const LOSSES_MAX: usize = 1_024;
 /// Maximum number of simultaneous losses that are logged individually.
 const LOSSES_LOGGED_MAX: usize = 20;
 
+fn remember_loss(losses: &mut VecDeque<(Token, LossReason)>, token: Token, reason: LossReason) {
+    if losses.len() == LOSSES_MAX {
+        losses.pop_front();
+    }
+    losses.push_back((token, reason));
+}
+
 fn is_refusal(error: &Error) -> bool {
     error.status() == Status::Refused
 }
@@ -429,16 +436,42 @@ impl SessionState {
         Ok(inherited)
     }
 
-    /// Logs a lost grant, records the reason and notifies the host.
-    pub(in crate::node) fn report_loss(
+    /// Ends a grant that the ledger has reported as lost. Returns whether the loss is news, which
+    /// the caller must then announce.
+    pub(in crate::node) fn record_ledger_loss(&self, token: Token, reason: LossReason) -> bool {
+        // Whoever sees that the grant has ended must also find the reason.
+        let mut losses = lock(&self.losses);
+        let is_news = self.grants.record_loss(token);
+        if is_news {
+            remember_loss(&mut losses, token, reason);
+        }
+        is_news
+    }
+
+    /// Records and announces the loss of a grant that has left the holder's view.
+    pub(super) fn report_loss(
         &self,
+        index: usize,
         session: SessionId,
         key: Key,
         token: Token,
         reason: LossReason,
     ) {
-        self.log_loss(0, &key, token, reason);
-        self.record_loss(session, key, token, reason);
+        remember_loss(&mut lock(&self.losses), token, reason);
+        self.announce_loss(index, session, key, token, reason);
+    }
+
+    /// Logs a loss and notifies the host. See [`SessionState::log_loss`] for `index`.
+    pub(in crate::node) fn announce_loss(
+        &self,
+        index: usize,
+        session: SessionId,
+        key: Key,
+        token: Token,
+        reason: LossReason,
+    ) {
+        self.log_loss(index, &key, token, reason);
+        self.context.emit(Event::Lost { session, key, token, reason });
     }
 
     /// Logs one of several simultaneous losses; `index` is zero-based. A session may hold many
@@ -467,17 +500,6 @@ impl SessionState {
             ),
             _ => {}
         }
-    }
-
-    fn record_loss(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
-        {
-            let mut losses = lock(&self.losses);
-            if losses.len() == LOSSES_MAX {
-                losses.pop_front();
-            }
-            losses.push_back((token, reason));
-        }
-        self.context.emit(Event::Lost { session, key, token, reason });
     }
 
     /// Returns why a grant was lost, if the loss has been reported.
@@ -673,8 +695,7 @@ impl SessionState {
         self.renew_now();
         for (index, (key, token)) in self.grants.take_all().into_iter().enumerate() {
             self.notify(|node| node.grant_lost(token));
-            self.log_loss(index, &key, token, reason);
-            self.record_loss(id, key, token, reason);
+            self.report_loss(index, id, key, token, reason);
         }
     }
 
@@ -704,8 +725,7 @@ impl SessionState {
                         (false, true) => LossReason::NodeLost,
                         (false, false) => LossReason::Expired,
                     };
-                    self.log_loss(index, &key, token, reason);
-                    self.record_loss(id, key.clone(), token, reason);
+                    self.report_loss(index, id, key.clone(), token, reason);
                     if session_renews || self.context.engine.has_per_grant_deadlines() {
                         // The host no longer uses the grant, but the ledger may still record it.
                         // Release the grant, or further renewals would keep it alive forever.

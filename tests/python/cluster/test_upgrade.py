@@ -1,7 +1,7 @@
 """Rolling upgrade of three members from an older release, and rollback, under load.
 
-``make test-all PARTS=upgrade`` builds the older package and runs these tests. That package is of the
-first release, unless ``OLD=REVISION`` names another.
+``make test-all PARTS=upgrade`` builds the older package and runs these tests. That package is of
+the first release, unless ``OLD=REVISION`` names another.
 """
 
 from __future__ import annotations

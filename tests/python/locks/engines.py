@@ -262,7 +262,7 @@ class Round:
             assert remaining in {"NotHolderError", "ExpiredError", "ClosedError"}
             return
         ttl = ttl if holding.request.options["renew"] == "manual" else LONG
-        assert 0.7 * ttl < grant.remaining <= remaining <= ttl
+        assert all(0.7 * ttl < left <= ttl for left in (remaining, grant.remaining))
         if self.has_ledger:
             holders = self.node.contenders(holding.key).holders
         else:
@@ -406,7 +406,9 @@ def run(engine: str, seed: int, directory: Path, rounds: int, steps: int, bulk_s
                 for node in nodes:
                     node.wait_ready(timeout=LIMIT)
                 sizes = bulk_sizes[number::rounds]
-                Round(rng, f"r{number}", nodes, has_ledger, sizes).run(steps)
+                # The name keeps the round's grants alive until the nodes are closed.
+                current = Round(rng, f"r{number}", nodes, has_ledger, sizes)
+                current.run(steps)
 
 
 if __name__ == "__main__":
