@@ -79,6 +79,9 @@ pub struct DirectoryOwner<'a> {
 /// Creates the initial files of a new data directory, given its disk and its disk ID.
 pub type DirectoryCreationHook<'a> = &'a mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>;
 
+/// See [`DataDir::open_checked`].
+pub type DirectoryCheck<'a> = &'a mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>;
+
 impl DataDir {
     /// Opens and locks the data directory at `path`. A missing or empty directory is initialized if
     /// `owner.create` is set, unless a marker file shows that the directory was initialized before.
@@ -109,7 +112,7 @@ impl DataDir {
         owner: &DirectoryOwner<'_>,
         rng: &mut dyn Rng,
         populate: DirectoryCreationHook<'_>,
-        check: &mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>,
+        check: DirectoryCheck<'_>,
     ) -> Result<DataDir> {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);

@@ -32,7 +32,7 @@ mod thread_pools;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::service_locks::{
     DeferredEffects, LockServiceCall, LockServiceResult, ServiceLocks, ServiceOperation,
@@ -44,7 +44,7 @@ use super::{Backend, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, 
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt::receive_within;
 use crate::base::{
-    Clock, Error, Key, Moment, NodeId, Result, Rng, SessionId, Status, Token, process,
+    Clock, Error, Key, Moment, NodeId, Result, Rng, SessionId, Status, Token, process, thread,
 };
 use crate::engine::lock_service::plug::{
     AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder, unsupported,
@@ -261,11 +261,11 @@ impl LockServiceEngine {
         }
         let (tx, rx) = mpsc::sync_channel(1);
         let (service, timeout) = (self.core.service.clone(), self.core.timeout);
-        let submitted_at = Instant::now();
+        let submitted_at = thread::now();
         // The time in the pool's queue counts. A write that began after its caller had given up
         // could overwrite that caller's next write.
         let job = move || {
-            if let Some(left) = timeout.checked_sub(submitted_at.elapsed()) {
+            if let Some(left) = timeout.checked_sub(thread::now() - submitted_at) {
                 _ = tx.send(catch_panic(|| call(&*service, left)));
             }
         };

@@ -201,47 +201,31 @@ pub(super) struct ServiceLocks {
 /// service's tokens increase.
 pub(super) const TRACKED_KEYS_MAX: usize = 1 << 16;
 
-/// Calls one completion after several releases have finished.
+/// The releases of a closing session.
 struct CompletionGroup {
     remaining: usize,
-    count: u64,
     failed: Option<Error>,
-    done: Option<(Completion, bool)>,
+    done: Option<Completion>,
 }
 
-/// Returns `n` callbacks, one per release, and calls `done` when all of them have run. If any
-/// release failed, `done` receives the last error. If no release failed, `done` receives the number
-/// of released locks, or [`Outcome::Closed`] if `closing` is set.
-fn split_completion(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
-    let shared = Arc::new(Mutex::new(CompletionGroup {
-        remaining: n,
-        count: 0,
-        failed: None,
-        done: Some((done, closing)),
-    }));
+/// Returns a completion for each of `n` releases. After the last, `done` receives the last error,
+/// or [`Outcome::Closed`] if there was none.
+fn split_completion(n: usize, done: Completion) -> Vec<Completion> {
+    let group = CompletionGroup { remaining: n, failed: None, done: Some(done) };
+    let shared = Arc::new(Mutex::new(group));
     let completion = |_| -> Completion {
         let shared = shared.clone();
         Box::new(move |result| {
-            let finished = {
-                // Mutex poisoning can be ignored: no update leaves the counters inconsistent.
-                let mut group = lock(&shared);
-                group.remaining -= 1;
-                match result {
-                    Ok(Outcome::Released) => group.count += 1,
-                    Ok(_) => {}
-                    Err(error) => group.failed = Some(error),
-                }
-                if group.remaining > 0 {
-                    return;
-                }
-                let count = group.count;
-                group.done.take().map(|(done, closing)| (done, closing, count, group.failed.take()))
-            };
-            match finished {
-                Some((done, _, _, Some(error))) => done(Err(error)),
-                Some((done, true, ..)) => done(Ok(Outcome::Closed)),
-                Some((done, false, count, None)) => done(Ok(Outcome::ReleasedMany { count })),
-                None => {}
+            // Mutex poisoning can be ignored: no update leaves the counters inconsistent.
+            let mut group = lock(&shared);
+            group.remaining -= 1;
+            group.failed = result.err().or(group.failed.take());
+            if group.remaining == 0
+                && let Some(done) = group.done.take()
+            {
+                let failed = group.failed.take();
+                drop(group);
+                done(failed.map_or(Ok(Outcome::Closed), Err));
             }
         })
     };
@@ -315,7 +299,7 @@ impl ServiceLocks {
             Op::AcquireAll { .. } => effects.fail(done, unsupported("acquire_all")),
             Op::Cancel { keys, req } => self.cancel(session, keys, *req, done, now, effects),
             Op::Release { key, token } => self.release(session, key, *token, done, now, effects),
-            Op::ReleaseAll => self.release_all(session, done, false, now, effects),
+            Op::ReleaseAll => effects.fail(done, unsupported("a release without a token")),
             Op::Renew { key, token, ttl_ms } => self.renew(
                 session,
                 key,
@@ -368,27 +352,13 @@ impl ServiceLocks {
             }
             self.advance(&key, now, effects);
         }
-        self.release_all(session, done, true, now, effects);
-    }
-
-    fn release_all(
-        &mut self,
-        session: SessionId,
-        done: Completion,
-        closing: bool,
-        now: Moment,
-        effects: &mut DeferredEffects,
-    ) {
         let is_held = |e: &ServiceKeyState| e.held.as_ref().is_some_and(|h| h.session == session);
         let keys: Vec<Key> =
             self.entries.iter().filter(|(_, e)| is_held(e)).map(|(k, _)| k.clone()).collect();
         if keys.is_empty() {
-            return effects.complete(
-                done,
-                if closing { Outcome::Closed } else { Outcome::ReleasedMany { count: 0 } },
-            );
+            return effects.complete(done, Outcome::Closed);
         }
-        for (key, done) in keys.iter().zip(split_completion(keys.len(), done, closing)) {
+        for (key, done) in keys.iter().zip(split_completion(keys.len(), done)) {
             self.queue_release(key, Some(done));
             self.advance(key, now, effects);
         }

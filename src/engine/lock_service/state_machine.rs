@@ -59,21 +59,22 @@ impl ServiceLocks {
                 }
             }
         }
-        if entry.in_flight_call.is_some() {
-            return;
-        }
         // Send releases first, because the service may consider the key held until it receives the
-        // release.
-        if let Some((token, done)) = entry.releases.pop_front() {
+        // release. That includes a blocking acquire, which can be waiting behind the grant of a
+        // cancelled one. Only a token keeps such a release from ending the newer grant.
+        let in_flight = entry.in_flight_call;
+        let is_waiting = in_flight.and_then(|id| self.calls.get(&id)).is_some_and(|call| {
+            matches!(call.purpose, CallPurpose::Acquire { is_blocking: true, .. })
+        });
+        if (in_flight.is_none() || (is_waiting && caps.fencing))
+            && let Some((token, done)) = entry.releases.pop_front()
+        {
             let operation = ServiceOperation::Release { token };
-            return self.start_call(
-                key,
-                CallPurpose::Release { done },
-                operation,
-                timeout,
-                now,
-                effects,
-            );
+            let purpose = CallPurpose::Release { done };
+            return self.start_call(key, purpose, operation, timeout, now, effects);
+        }
+        if in_flight.is_some() {
+            return;
         }
         let Some(held) = &mut entry.held else {
             // The grant that these renewals refer to no longer exists.
@@ -172,7 +173,7 @@ impl ServiceLocks {
         let id = self.next_call;
         self.next_call += 1;
         if let Some(entry) = self.entries.get_mut(key) {
-            entry.in_flight_call = Some(id);
+            entry.in_flight_call.get_or_insert(id);
         }
         self.calls.insert(id, InFlightCall { key: key.clone(), purpose, is_abandoned: false });
         self.add_timer(

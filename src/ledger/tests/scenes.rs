@@ -318,7 +318,8 @@ fn overdue_grants() {
     let mut stage = Stage::new();
     let session = stage.open("app", 1, HOUR_MS)[0];
     let manual = Spec { renew: RenewalMode::Manual, ttl_ms: 1_000, ..Spec::default() };
-    let name = |n: usize| format!("{n:0width$}", width = if n % 30 == 0 { 256 + n } else { 1 });
+    let name =
+        |n: usize| format!("{n:0width$}", width = if n.is_multiple_of(30) { 256 + n } else { 1 });
     let grants = Vec::from_iter((0..600).map(|n| (session, stage.acquire(&name(n), &manual))));
     stage.entry(grants);
     stage.advance(2_000);

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 import tenure
 from cluster import free_address
-from etcdserver import etcd
+from etcdserver import EtcdServer, etcd
 from shell import tenure_command
 from waiting import wait_until
 
@@ -32,6 +33,26 @@ def test_gate_passes_to_the_next_node_although_an_endpoint_is_down(tmp_path: Pat
                 assert not second.check()
             wait_until(second.check, "the second gate opens")
             assert second.require() > epoch
+
+
+def test_cancelled_wait_does_not_block_the_next_one(tmp_path: Path) -> None:
+    with EtcdServer(tmp_path) as server, ThreadPoolExecutor() as threads:
+        server.start()
+
+        def wait_for_queue(length: int) -> None:
+            wait_until(lambda: server.ctl("get --prefix tenure/locks/k/").count("/k/") == length)
+
+        with tenure.Node(etcd=server.url, session_ttl=600) as a:
+            grant = a.acquire("k", ttl=600)
+            with tenure.Node(etcd=server.url, session_ttl=600) as b:
+                cancelled = b.lock("k", ttl=600)
+                threads.submit(cancelled.acquire)
+                wait_for_queue(2)
+                cancelled.cancel()
+                waiter = threads.submit(b.acquire, "k", ttl=600, timeout=50)
+                wait_for_queue(3)
+                grant.release()
+                waiter.result().release()
 
 
 def test_everything_that_etcd_lacks_is_unsupported(tmp_path: Path) -> None:
