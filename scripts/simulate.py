@@ -46,7 +46,7 @@ SIMULATORS = {
         "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 15
     ),
     "orchestrator": Simulator(
-        "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 8
+        "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 9
     ),
     "deployment": Simulator("sim::deployment::tests::random_faults_leave_the_core_live", 12, 6),
     "lingering": Simulator(
@@ -62,7 +62,7 @@ SIMULATORS = {
     ),
     "clock-drift": Simulator("sim::runs::unbounded_clock_drift", 10),
     "restarts": Simulator("sim::runs::single_member_restarts_faster_than_leases_expire", 50),
-    "sessions": Simulator("sim::sessions::holders_keep_what_they_were_promised", 2_000, 3),
+    "sessions": Simulator("sim::sessions::holders_keep_what_they_were_promised", 2_000),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions", 500),
     "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported", 400, 2),
 }
