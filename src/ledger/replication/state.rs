@@ -712,16 +712,38 @@ impl Component for ReplicationState {
     }
 
     fn feature_level(op: &ReplicationOp) -> FeatureLevel {
-        match op {
-            ReplicationOp::Command {
-                command: ReplicationCommand::CreateGroup { spec, .. },
-                ..
-            } => spec.config.feature_level(),
-            ReplicationOp::Command {
-                command: ReplicationCommand::AlterGroup { config, .. },
-                ..
-            } => config.feature_level(),
-            _ => FeatureLevel::FIRST,
+        // These matches have no wildcard, so that a new operation must state its level.
+        let command = match op {
+            ReplicationOp::Command { command, .. } | ReplicationOp::Rebalance { command, .. } => {
+                command
+            }
+            ReplicationOp::Join { .. }
+            | ReplicationOp::Leave(_)
+            | ReplicationOp::Dropped { .. }
+            | ReplicationOp::Report { .. }
+            | ReplicationOp::OpenElection { .. }
+            | ReplicationOp::Primary { .. }
+            | ReplicationOp::Observe(_) => return FeatureLevel::FIRST,
+        };
+        match command {
+            ReplicationCommand::CreateGroup { spec, .. } => spec.config.feature_level(),
+            ReplicationCommand::AlterGroup { config, .. } => config.feature_level(),
+            ReplicationCommand::DefineShards { .. }
+            | ReplicationCommand::DropGroup(_)
+            | ReplicationCommand::Migrate { .. }
+            | ReplicationCommand::ChangeReplica { .. }
+            | ReplicationCommand::Switchover { .. }
+            | ReplicationCommand::Evacuate(_)
+            | ReplicationCommand::Restore(_)
+            | ReplicationCommand::Decommission(_)
+            | ReplicationCommand::Abort(_)
+            | ReplicationCommand::AcceptLoss { .. }
+            | ReplicationCommand::Balance(_)
+            | ReplicationCommand::Assign { .. }
+            | ReplicationCommand::Confirm
+            | ReplicationCommand::Failover { .. }
+            | ReplicationCommand::Pause(_)
+            | ReplicationCommand::Resume(_) => FeatureLevel::FIRST,
         }
     }
 
