@@ -349,7 +349,8 @@ int32_t tenure_session_release_async(tenure_session session,
 void tenure_session_release_later(tenure_session session, tenure_bytes key, uint64_t token);
 
 /**
- * Releases all locks of the session except gate leases. Pending acquisitions keep waiting.
+ * Releases the locks that the session holds at the start of the call, except gate leases. Pending
+ * acquisitions keep waiting.
  *
  * @param session Session handle.
  * @param out_count Receives the number of locks released. May be NULL.
@@ -388,13 +389,10 @@ int32_t tenure_session_renew(tenure_session session,
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
  * @param token Fencing token of the grant.
- * @param out_remaining_ms Receives the time in ms; 0 if the grant is lost or unknown, or the
- *   ledger does not respond.
+ * @param out_remaining_ms Receives the time in ms; 0 if the grant is lost or unknown.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. In a cluster, the call normally uses a local
- *   deadline. It queries the ledger, and therefore blocks, only if the session has no record of
- *   the grant.
+ * @note Thread-safe. May be called from a callback. Never blocks.
  */
 int32_t tenure_session_remaining(tenure_session session,
                                  tenure_bytes key,
@@ -413,8 +411,7 @@ int32_t tenure_session_remaining(tenure_session session,
  * @param out_remaining_ms Receives the remaining time in ms. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXPIRED if less time remains. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. Blocks only if the session has no record of
- *   `token`, in which case it queries the ledger.
+ * @note Thread-safe. May be called from a callback. Never blocks.
  */
 int32_t tenure_session_require_ttl(tenure_session session,
                                    tenure_bytes key,

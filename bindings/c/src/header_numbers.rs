@@ -19,7 +19,7 @@ use tenure::orchestrator::{LIST_MAX, LOCK_TTL_MARGIN_MS};
 use crate::base::tenure_error;
 use crate::election::LISTED_JOBS_MAX;
 use crate::holders::LISTED_LOCKS_MAX;
-use crate::{log, orchestrator, task};
+use crate::{gate, log, orchestrator, task};
 
 /// Phrases whose numbers are no limits or defaults.
 const OTHER_PHRASES: &[&str] = &[
@@ -67,6 +67,8 @@ fn phrases() -> Vec<String> {
         format!("{} lines are queued", log::QUEUE_CAPACITY),
         format!("UTF-8 text of at most {} bytes", log::MESSAGE_MAX),
         format!("Always {}, set by the library", size_of::<tenure_error>()),
+        format!("\"lease_\". At most {} bytes", gate::NAME_MAX),
+        format!("CR LF. At most {} bytes", gate::NAME_MAX),
         format!("up to {REPLICA_HOSTS_MAX} groups"),
         format!("granter's lock, 1 to {KEY_MAX} bytes"),
         format!("service address; at most {METADATA_MAX} bytes"),
