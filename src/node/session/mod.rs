@@ -37,7 +37,7 @@ use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
 use super::options::{Holder, LockOptions, ttl_ms};
 use super::wake::Deadline;
-use crate::base::clock::{NS_PER_MS, holder_ttl};
+use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt::{self, receive, receive_within};
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome};
@@ -341,18 +341,17 @@ impl Session {
             }
             Outcome::Renewed { remaining_ms, .. } => {
                 self.state.grants.confirm(token, sent);
-                let ttl_ns = if self.context.engine.has_per_grant_deadlines() {
+                if self.context.engine.has_per_grant_deadlines() {
                     // A lock service's adapter decides how long the holder may count on a renewal.
                     let ttl_ns = remaining_ms.saturating_mul(NS_PER_MS);
                     self.state.grants.grant_renewed(token, ttl_ns, sent);
-                    ttl_ns
                 } else {
-                    renewal.confirm(sent).as_nanos() as u64
-                };
-                let elapsed_ns = sent.elapsed_ns(self.context.now());
-                let remaining_ns = holder_ttl(ttl_ns.min(remaining_ms.saturating_mul(NS_PER_MS)))
-                    .saturating_sub(elapsed_ns);
-                Ok(Duration::from_nanos(remaining_ns))
+                    renewal.confirm(sent);
+                }
+                // The ledger's answer can promise too much: the session may end sooner in this
+                // view, and a release by another thread may be on its way.
+                let remaining = self.remaining(key.as_bytes(), token);
+                if remaining.is_zero() { Err(expired()) } else { Ok(remaining) }
             }
             Outcome::NotHolder { current } => {
                 self.state.grants.remove_matching(key.as_bytes(), token);

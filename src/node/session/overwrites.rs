@@ -64,13 +64,12 @@ pub(super) struct Renewal<'a> {
 
 impl Renewal<'_> {
     /// Extends the holder's view from `sent`, by the shortest TTL of this renewal and of those that
-    /// overlap with it. Returns that TTL.
-    pub(super) fn confirm(&self, sent: Moment) -> Duration {
+    /// overlap with it.
+    pub(super) fn confirm(&self, sent: Moment) {
         // The mutex keeps a shorter renewal from starting between the two steps.
         let overwrites = lock(&self.state.overwrites);
         let (_, ttl) = overwrites.renewals[&self.token];
         self.state.grants.grant_renewed(self.token, ttl.as_nanos() as u64, sent);
-        ttl
     }
 }
 

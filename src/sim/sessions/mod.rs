@@ -19,10 +19,13 @@ use super::clock::HostClock;
 use super::seeding;
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::sync::lock;
-use crate::base::{Config, Key, NodeId, Rng, SeededRng, Token, process, simulated_thread, thread};
+use crate::base::{
+    Config, Key, NodeId, Rng, SeededRng, Status, Token, process, simulated_thread, thread,
+};
 use crate::engine::{Engine, LedgerReader, MemoryEngine};
 use crate::ledger::{
-    AclOp, AclQuery, AclQueryResult, ComponentQuery, ComponentResult, Params, Query, QueryResult,
+    AclOp, AclQuery, AclQueryResult, ComponentQuery, ComponentResult, Outcome, Params, Query,
+    QueryResult, Rejection,
 };
 use crate::node::{Env, LockOptions, Node, Renew, Session};
 use crate::sweep::sweep;
@@ -157,10 +160,12 @@ impl Run {
     }
 
     fn set_acl(&self, operator: &Session) {
-        let text = format!("client{} * read\n", self.new_value());
+        let text = format!("client{} * admin\n", self.new_value());
         *lock(&self.acl) = None;
-        if operator.command(AclOp::Set(text.clone())).is_ok() {
-            *lock(&self.acl) = Some(text);
+        match operator.command(AclOp::Set(text.clone())) {
+            Ok(Outcome::Component(_)) => *lock(&self.acl) = Some(text),
+            Ok(other) => assert_eq!(other, Outcome::Rejected(Rejection::OutcomeEvicted)),
+            Err(error) => assert_eq!(error.status(), Status::Unavailable),
         }
         thread::sleep(self.ttl() / 10);
     }
@@ -255,7 +260,8 @@ async fn simulate(machine: &SimulatedMachine, seed: u64) -> u64 {
         spawn(machine, move || {
             while thread::now() < end.into_std() {
                 call(&run);
-                thread::sleep(run.ttl() / 40);
+                // Busy threads overlap, and idle ones leave a late request time to do harm.
+                thread::sleep(run.ttl() / [40, 10, 3][seed as usize % 3]);
             }
         })
     };
@@ -291,7 +297,7 @@ async fn simulate(machine: &SimulatedMachine, seed: u64) -> u64 {
 #[test]
 fn holders_keep_what_they_were_promised() {
     let mut grants = 0;
-    let runs = sweep(0..12, |seed| {
+    let runs = sweep(0..30, |seed| {
         grants += seeding::run_on_seeded_thread(seed, move || {
             simulated_thread::enable();
             let mut runtime = tokio::runtime::Builder::new_current_thread();

@@ -39,7 +39,8 @@ impl Network {
 
     fn send(&self, deliver: impl FnOnce() + Send + 'static) {
         let limit = if self.is_faulty() { DELAY_MAX } else { Duration::from_millis(20) };
-        let delay = lock(&self.rng).jitter(limit);
+        let halvings = lock(&self.rng).below(5);
+        let delay = lock(&self.rng).jitter(limit / (1 << halvings));
         self.after(delay, deliver);
     }
 }
