@@ -473,10 +473,10 @@ impl Grants {
     /// earlier of the two deadlines.
     pub(super) fn begin_renewal(&self, token: Token, ttl_ns: u64, sent: Moment) {
         let mut stripe = self.stripe(token);
-        let renewed = *lock(&self.renewed);
+        // The session's deadline does not count here, because its next renewal moves it.
         if let Some(g) = stripe.grants.get_mut(&token)
-            && matches!(g.start, LeaseStart::Own(_))
-            && self.remaining(g, renewed, sent) > holder_ttl(ttl_ns)
+            && let LeaseStart::Own(start) = g.start
+            && holder_ttl(g.ttl_ns).saturating_sub(start.elapsed_ns(sent)) > holder_ttl(ttl_ns)
         {
             (g.start, g.ttl_ns) = (LeaseStart::Own(sent), ttl_ns);
             stripe.cover(ttl_ns, LeaseStart::Own(sent));
@@ -669,6 +669,15 @@ mod tests {
         g.renewed(at(5 * S), at(5 * S));
         assert!(!g.is_fresh(2 * S, EARLIEST_START, at(5 * S)), "it may have expired at 2 s");
         assert!(g.is_fresh(60 * S, EARLIEST_START, at(5 * S)), "it lasts as long as the session");
+    }
+
+    #[test]
+    fn shorter_renewal_counts_although_the_session_is_about_to_end() {
+        let g = Grants::new(3 * S);
+        assert!(g.add(key(), Token(1), 20 * S, LeaseStart::Own(at(0)), RenewalMode::Manual));
+        g.begin_renewal(Token(1), 2 * S, at(2 * S));
+        g.renewed(at(2 * S), at(2 * S));
+        assert_eq!(g.remaining_ns(Token(1), at(4 * S)), Some(0));
     }
 
     #[test]
