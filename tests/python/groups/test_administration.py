@@ -135,7 +135,7 @@ async def test_host_reports_its_health_and_its_link(api, client, admin, db, kind
         service.report_unhealthy("")
     service.start()
     wait_registered(admin, client.node_id)
-    admin.groups.create("g1", [client.node_id, "a"], **PATIENT)
+    admin.groups.create("g1", [client.node_id, "a"], mode="async", **PATIENT)
     wait_until(lambda: service.role(*group) is ReplicaRole.REPLICA)
     service.report_unhealthy("the disk is full")
     service.report_link(*group, False)
@@ -160,7 +160,7 @@ async def test_group_follows_the_settings_of_a_running_host(api, client, admin, 
     replica.set_persistence("none")
     replica.start()
     wait_registered(admin, client.node_id)
-    admin.groups.create("g1", ["a", client.node_id], **PATIENT)
+    admin.groups.create("g1", ["a", client.node_id], mode="async", **PATIENT)
     assert admin.groups.status("g1")["persistence"] == "none"
     assert group_persistence_after(0, "buffered") == "buffered"
     admin.groups.alter("g1", persistence="buffered")
@@ -226,7 +226,7 @@ async def test_host_reads_its_role_and_its_peers(api, client, admin, db):
     replica.start()
     wait_registered(admin, client.node_id)
     assert (replica.role(), replica.peers()) == (ReplicaRole.UNASSIGNED, [])
-    admin.groups.create("g1", [client.node_id, "a"], primary="a")
+    admin.groups.create("g1", [client.node_id, "a"], mode="async", primary="a")
     wait_until(lambda: replica.role() is ReplicaRole.REPLICA)
     wait_until(lambda: replica.peers() == [("a", "a:1", True, True)])
     wait_until(lambda: db["a"].shards.role("g1") is ReplicaRole.PRIMARY)
