@@ -90,8 +90,8 @@ pub(crate) struct ReplicatedState {
     pub applied: Option<RaftPosition>,
     /// The latest checkpoints, oldest first. A snapshot does not keep them.
     pub checkpoints: VecDeque<DecisionCheckpoint>,
-    /// The index of the checkpoint since which this member has differed from the leaders. A snapshot
-    /// does not keep it either.
+    /// The index of the checkpoint since which this member has differed from the leaders. A
+    /// snapshot does not keep it either.
     pub diverged_at: Option<u64>,
 }
 

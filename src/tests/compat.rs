@@ -2,7 +2,7 @@
 //! every recorded release.
 //!
 //! Each line of `tests/compat/RELEASE/messages.txt` holds one sample: its kind and hex bytes.
-//! `RECORD_COMPAT=1 cargo test --lib tests::compat` records the current release, unless it has been.
+//! `RECORD_COMPAT=1 cargo test --lib tests::compat` records the current release, if it is missing.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fmt::Write;

@@ -99,7 +99,10 @@ impl Step {
             check(now.1 > failures, ChangedRule("replaces a primary that has never served"))?;
         }
         let count_ended = |sessions: &BTreeSet<SessionId>| {
-            let is_among = |event: &&Event| matches!(event, Event::SessionEnded { session, .. } if sessions.contains(session));
+            let is_among = |event: &&Event| match event {
+                Event::SessionEnded { session, .. } => sessions.contains(session),
+                _ => false,
+            };
             events.iter().filter(is_among).count()
         };
         check(

@@ -17,6 +17,7 @@ use futures_util::FutureExt;
 use self::network::{DELAY_MAX, ForcedTokens, Network, RemoteLedger, RemoteSink};
 use super::clock::HostClock;
 use super::seeding;
+use crate::base::clock::holder_ttl;
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::sync::lock;
 use crate::base::{
@@ -133,7 +134,8 @@ impl Run {
 
     fn renew(&self, session: usize, key: &[u8], token: Token) {
         let ttl = self.ttl();
-        self.update(token, |holding| holding.promised = holding.promised.min(thread::now() + ttl));
+        let asked = thread::now() + Duration::from_nanos(holder_ttl(ttl.as_nanos() as u64));
+        self.update(token, |holding| holding.promised = holding.promised.min(asked));
         if let Ok(remaining) = self.sessions[session].renew(key, token, ttl) {
             let promised = thread::now() + remaining;
             self.update(token, |holding| holding.promised = holding.promised.max(promised));
