@@ -225,7 +225,7 @@ typedef struct tenure_gate_status {
  * a socket cannot reopen the gate.
  *
  * This is safe only if the controller follows "The controller's rules" in
- * examples/kvgate/kvrocks.md. A protocol that can carry a nonce should use tenure_gate_heartbeat().
+ * examples/kvgate/kvrocks.md. If a protocol can carry a nonce, use tenure_gate_heartbeat().
  */
 typedef struct tenure_heartbeat_receiver {
   /**

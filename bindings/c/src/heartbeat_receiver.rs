@@ -26,7 +26,7 @@ impl HandleObject for ReceiverObject {
 /// a socket cannot reopen the gate.
 ///
 /// This is safe only if the controller follows "The controller's rules" in
-/// examples/kvgate/kvrocks.md. A protocol that can carry a nonce should use tenure_gate_heartbeat().
+/// examples/kvgate/kvrocks.md. If a protocol can carry a nonce, use tenure_gate_heartbeat().
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_heartbeat_receiver {
