@@ -84,7 +84,10 @@ fn every_table_is_full(member: &mut Member) {
         let session = if op == Op::CloseSession { fixture.new_session() } else { SESSION };
         swap(&mut fixture.ledger, &mut member.ledger);
         // Only a full entry shows a small error in an estimate beside the cost that has none.
-        member.run(vec![request(session, op); ENTRY_OPERATIONS]);
+        // Two samples acquire one shared lock, and must leave room for the later ones.
+        let is_acquire = matches!(op, Op::Acquire { .. } | Op::AcquireAll { .. });
+        let copies = if is_acquire { ENTRY_OPERATIONS / 3 } else { ENTRY_OPERATIONS };
+        member.run(vec![request(session, op); copies]);
     }
     // Every session expires, with all that it owns.
     member.advance(Duration::from_millis(load::TTL_MS.into()) + Duration::from_secs(60));
