@@ -841,7 +841,7 @@ class GatedDB {
   // Whether the WAL may have a batch that was written without a sync.
   mutable std::atomic<bool> has_unsynced_{false};
   mutable std::atomic<Health> health_{Health::Sound};
-  // Who has not been told yet that the log went back.
+  // The readers that have not yet seen that the log went back.
   mutable struct {
     std::atomic<bool> to_tenure{false}, to_anyone{false};
   } owes_resyncing_;

@@ -72,7 +72,7 @@ class HeartbeatReceiver(NonCopyable):
         try:
             await to_thread(call, self._sync)
         except asyncio.CancelledError:
-            # The thread goes on, and could take its nonce after the server has replied.
+            # The thread continues, and could take its nonce after the server has replied.
             with contextlib.suppress(ClosedError, PoisonedError):
                 self._sync = self._gate.heartbeat_receiver(self._name)
             raise

@@ -328,7 +328,7 @@ class Cluster:
     def delay(self, name: str, round_trip: Duration) -> None:
         """Adds ``round_trip`` to each round trip of a client or member, named as in a partition.
 
-        This replaces any previous delay of ``name``. Data that is under way keeps its delay.
+        This replaces any previous delay of ``name``. Data that is in flight keeps its delay.
         """
         seconds = milliseconds("round_trip", round_trip) / 1000
         self._network.delays = {**self._network.delays, self._checked_peer(name): seconds}
