@@ -21,6 +21,7 @@ ROOT = BENCH.parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin/python"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+PEERS = TARGET / "tools/peers"
 COMPILER_FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror")
 RESULT_KEYS = {"name", "unit", "ours", "reference", "ref", "ratio"}
 # Placeholder for a new, empty data directory in the arguments of a benchmark.
@@ -32,17 +33,14 @@ CARGO_ARTIFACTS = {
     "libtenure": ("--package=tenure-c", "--lib"),
     "extension": ("--package=tenure-python", "--lib"),
     "command": ("--package=tenure-cli", "--bin=tenure"),
-    "tenure-sql": ("--package=tenure-sql", "--bin=tenure-sql"),
 }
 # The sources of each C++ program.
 CPP_PROGRAMS = {
     "hot": ["gate/hot.cpp"],
-    "drain": ["gate/drain.cpp"],
-    "shared": ["gate/shared.cpp"],
     "group": ["gate/group.cpp"],
-    "routed": ["shards/routed.cpp"],
+    "routed": ["gate/routed.cpp"],
     "capi": ["lock/capi.cpp", "lock/reference.cpp"],
-    "catalog": ["catalog/catalog.cpp"],
+    "driver": ["cluster/driver/main.cpp"],
     "group-host": ["groups/host.cpp"],
     "scale-host": ["groups/scale_host.cpp"],
     "group-watch": ["groups/watch.cpp"],
@@ -61,25 +59,15 @@ class Benchmark:
     args: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()  # Artifacts other than the program and the library it links.
     servers: tuple[str, ...] = ()  # Reference servers and tools, as groups of scripts/setup.sh.
-    default: bool = True  # Whether it runs if its suite is selected without a mode.
 
 
 def rounds(default: int) -> str:
     return os.environ.get("ROUNDS", str(default))
 
 
-def lock(mode: str) -> Benchmark:
-    return Benchmark("tenure-bench", ("lock", mode, rounds(301)), default=mode == "all")
-
-
-def cluster(mode: str, needs: tuple[str, ...] = (), servers: tuple[str, ...] = ()) -> Benchmark:
-    args = ("cluster", mode, DATA_DIR, rounds(3), os.environ.get("SECONDS_EACH", "2"))
-    return Benchmark("tenure-bench", args, needs, servers, default=mode == "all")
-
-
-def failover(mode: str, servers: tuple[str, ...] = ()) -> Benchmark:
-    args = ("failover", mode, DATA_DIR, rounds(3))
-    return Benchmark("tenure-bench", args, servers=servers, default=mode == "all")
+def comparison(workload: str, default_rounds: int) -> Benchmark:
+    args = (workload, "--data", DATA_DIR, "--rounds", rounds(default_rounds))
+    return Benchmark("cluster/compare.py", args, ("driver", "command"), ("peers",))
 
 
 def groups(script: str, *args: str, servers: tuple[str, ...] = ()) -> Benchmark:
@@ -95,23 +83,15 @@ SUITES = {
     "gate": {
         "hot": Benchmark("hot", (rounds(301),)),
         "group": Benchmark("group", (rounds(301),)),
-        "drain": Benchmark("drain", (os.environ.get("DRAINS", "4000"),)),
-        "shared": Benchmark("shared", (os.environ.get("DRAINS", "1000"),)),
+        "routed": Benchmark("routed", (rounds(301),)),
     },
     "lock": {
-        "memory": lock("all"),
-        **{mode: lock(mode) for mode in ("1k", "1m", "scale", "contention")},
-        "durable": Benchmark(
-            "tenure-bench", ("durable", DATA_DIR, os.environ.get("DURABLE_ROUNDS", "60"))
-        ),
-        "capi": Benchmark("capi", (rounds(301),)),
+        "pairs": Benchmark("capi", (rounds(301),)),
+        "contention": Benchmark("tenure-bench", ("contention",)),
     },
-    "cluster": {
-        "all": cluster("all", needs=("own_disk",), servers=("etcd", "zookeeper")),
-        "disks": cluster("disks", needs=("own_disk",)),
-        **{mode: cluster(mode) for mode in ("alone", "expire", "full", "idle")},
-    },
-    "failover": {"all": failover("all", servers=("etcd",)), "switch": failover("switch")},
+    "cluster": {"all": comparison("pairs", 7)},
+    "failover": {"all": comparison("failover", 5)},
+    "sizing": {"all": Benchmark("tenure-bench", ("sizing", DATA_DIR))},
     "neighbors": {
         "all": Benchmark(
             "tenure-bench",
@@ -135,15 +115,8 @@ SUITES = {
         ),
     },
     "orchestrator": {
-        "scheduling": Benchmark("orchestrator/scheduling.py", needs=("extension",)),
         "burst": Benchmark("orchestrator/burst.py", needs=("extension",)),
         "clients": Benchmark("orchestrator/clients.py", needs=("extension",)),
-    },
-    "shards": {
-        "routed": Benchmark("routed", (rounds(301),)),
-        "plan": Benchmark("tenure-bench", ("plan",)),
-        "migration": Benchmark("shards/migration.py", (rounds(11),), ("kvgate", "extension")),
-        "failover": Benchmark("shards/failover.py", (rounds(21),), ("kvgate", "extension")),
     },
     "availability": {
         "outages": groups("availability.py", "outages", servers=("faults",)),
@@ -153,8 +126,6 @@ SUITES = {
         "watch": Benchmark("group-watch", (rounds(21), DATA_DIR)),
     },
     "fleet": {
-        "costs": groups("fleet.py", "costs", servers=("faults",)),
-        "zones": groups("fleet.py", "zones", os.environ.get("FLEET_SIZES", "10,100,1000")),
         **{mode: scale(mode) for mode in ("replicas", "shards", "servers", "scrape")},
         "live": scale("live", os.environ.get("LIVE_SIZES", "2000,3000,4000,5000")),
     },
@@ -163,11 +134,6 @@ SUITES = {
             "unit-tests", ("--quiet", "--ignored", "--nocapture", "gossip::tests::benchmark::")
         ),
     },
-    "catalog": {
-        mode: Benchmark("catalog", (mode, rounds(301), DATA_DIR))
-        for mode in ("leases", "commits", "objects")
-    },
-    "sql": {"all": Benchmark("sql/queries.py", needs=("tenure-sql", "extension"))},
     "command": {"all": Benchmark("command/cost.py", needs=("command",), servers=("etcd",))},
 }
 
@@ -187,7 +153,7 @@ def select(text: str) -> dict[str, Benchmark]:
             )
         for name in SUITES if item == "all" else [suite]:
             for key, benchmark in SUITES[name].items():
-                if key == mode or (not mode and benchmark.default):
+                if mode in (key, ""):
                     selected[f"{name}:{key}"] = benchmark
     return selected
 
@@ -219,7 +185,8 @@ class Build:
         self.env = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, python_path))}
         self.env["TENURE_BENCH_GROUP_HOST"] = str(self.out / "group-host")
         self.env["TENURE_BENCH_SCALE_HOST"] = str(self.out / "scale-host")
-        self.env["TENURE_BENCH_SQL"] = str(self.cargo_dir / "tenure-sql")
+        self.env["TENURE_BENCH_DRIVER"] = str(self.out / "driver")
+        self.env["TENURE_BENCH_PEERS"] = str(PEERS)
 
     def build(self, benchmarks: list[Benchmark]) -> None:
         """Builds each artifact that the benchmarks need, once."""
@@ -291,7 +258,7 @@ class Build:
     def build_own_disk(self) -> None:
         library = self.out / "own_disk.so"
         flags = [*COMPILER_FLAGS, "-shared", "-fPIC"]
-        execute(os.environ.get("CC", "cc"), *flags, BENCH / "cluster/own_disk.c", "-o", library)
+        execute(os.environ.get("CC", "cc"), *flags, BENCH / "groups/own_disk.c", "-o", library)
         self.env["TENURE_BENCH_OWN_DISK"] = str(library)
 
     def build_unit_tests(self) -> None:
@@ -403,6 +370,8 @@ def main() -> None:
     servers = sorted({server for b in options.suite.values() for server in b.servers})
     if servers:
         execute("scripts/setup.sh", VENV, *servers)
+    if "peers" in servers:
+        execute(BENCH / "cluster/peers.sh", PEERS)
     for name, benchmark in options.suite.items():
         run(name, benchmark, build)
 

@@ -134,10 +134,7 @@ for group in "$@"; do
       need_file /usr/share/java/postgresql.jar libpostgresql-jdbc-java
       pip_packages+=(asyncpg==0.32.0 pg8000==1.31.8 sqlalchemy==2.1.10)
       ;;
-    zookeeper)
-      need_command java default-jre-headless
-      need_file /usr/share/java/zookeeper.jar zookeeper
-      ;;
+    peers) need_command java default-jre-headless ;; # bench/cluster/peers.sh unpacks the servers.
     *)
       echo "setup: unknown group '$group'" >&2
       exit 64

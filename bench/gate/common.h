@@ -12,8 +12,6 @@
 #include <cstdint>
 #include <cstdio>
 #include <cstdlib>
-#include <mutex>
-#include <shared_mutex>
 #include <thread>
 #include <vector>
 
@@ -77,10 +75,4 @@ inline void* share(tenure::Gate& gate, uint32_t slots) {
                       MAP_SHARED | MAP_ANONYMOUS, -1, 0);
   gate.share(tenure::SharedGate::init(memory, slots).value()).value();
   return memory;
-}
-
-// Drains the gate. Returns the elapsed nanoseconds, or 0 on failure.
-inline uint64_t timed_drain(tenure::Gate& gate) {
-  const uint64_t start = now_ns(CLOCK_MONOTONIC);
-  return gate.drain(std::chrono::seconds(1)) ? now_ns(CLOCK_MONOTONIC) - start : 0;
 }

@@ -1,4 +1,4 @@
-// Compares the gate's hot path with hand-written alternatives, in nanoseconds per call. The cases
+// Compares the gate's hot path with a hand-written check, in nanoseconds per call. The cases
 // alternate in slices of 0.2 ms, so that changes in machine speed affect them equally. Results are
 // medians over all rounds, with one thread and with two.
 #include <barrier>
@@ -14,27 +14,12 @@ static thread_local uint32_t worker_slot;
 // The design of Kvrocks's pull request 3397: an atomic deadline, compared with steady_clock twice
 // for each write.
 static std::atomic<uint64_t> deadline{UINT64_MAX};
-static std::mutex mutex;
-static std::shared_mutex shared_mutex;
-static uint64_t plain_deadline = UINT64_MAX;
 static uint64_t steady() {
   return uint64_t(std::chrono::steady_clock::now().time_since_epoch().count());
 }
 // Not inlined, because in a server this is a method in another translation unit.
 __attribute__((noinline)) static bool lease_check() {
   return steady() < deadline.load(std::memory_order_acquire);
-}
-__attribute__((noinline)) static bool mutex_check() {
-  std::lock_guard lock(mutex);
-  return steady() < plain_deadline;
-}
-static std::atomic<int64_t> in_flight{0};
-static std::atomic<bool> revoked{false};
-static bool counted_enter() {
-  in_flight.fetch_add(1, std::memory_order_seq_cst);
-  if (!revoked.load(std::memory_order_seq_cst) && lease_check()) return true;
-  in_flight.fetch_sub(1, std::memory_order_release);
-  return false;
 }
 
 __attribute__((always_inline)) static inline void guarded_write(const tenure_gate_ref* gate) {
@@ -69,33 +54,10 @@ using Loop = void (*)(uint64_t);
     }                                  \
   }
 
-enum Id {
-  EMPTY_CALL,
-  BOOT_READ,
-  PR_ONCE,
-  PR_TWICE,
-  MUTEX,
-  SHARED_MUTEX,
-  COUNTER,
-  OFF_CHECK,
-  OFF_WRITE,
-  LOG_WRITE,
-  BOOT_CHECK,
-  BOOT_WRITE,
-  SHARED_WRITE,
-  CASES
-};
+enum Id { BOOT_READ, PR_TWICE, OFF_WRITE, LOG_WRITE, BOOT_CHECK, BOOT_WRITE, SHARED_WRITE, CASES };
 static const Loop loops[CASES] = {
-    LOOP(keep(tenure_gate_standalone())),
     LOOP(keep(now_ns(CLOCK_BOOTTIME))),
-    LOOP(keep(lease_check())),
     LOOP(keep(lease_check()); keep(lease_check())),
-    LOOP(keep(mutex_check()); keep(mutex_check())),
-    LOOP(shared_mutex.lock_shared(); keep(steady() < plain_deadline);
-         keep(steady() < plain_deadline); shared_mutex.unlock_shared()),
-    LOOP(keep(counted_enter()); keep(lease_check());
-         in_flight.fetch_sub(1, std::memory_order_release)),
-    LOOP(check_gate(g_disabled)),
     LOOP(guarded_write(g_disabled)),
     LOOP(guarded_write(g_log_only)),
     LOOP(check_gate(g_boottime)),
@@ -164,30 +126,12 @@ int main(int argc, char** argv) {
   auto m1 = [&](int c) { return median(one[c]); };
   auto m2 = [&](int c) { return median(two[c]); };
   const size_t k = size_t(rounds);
-  report("gate disabled, check", "ns", m1(OFF_CHECK), "empty library call", m1(EMPTY_CALL), k);
-  report("gate disabled, enter + finish", "ns", m1(OFF_WRITE), "empty library call", m1(EMPTY_CALL),
-         k);
-  report("gate check, boottime", "ns", m1(BOOT_CHECK), "clock_gettime(CLOCK_BOOTTIME)",
-         m1(BOOT_READ), k);
-  report("gate check, boottime, vs atomic deadline", "ns", m1(BOOT_CHECK),
-         "atomic deadline + steady_clock, once", m1(PR_ONCE), k);
-  report("guarded write, boottime", "ns", m1(BOOT_WRITE),
-         "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "1 thread", m1(BOOT_WRITE), k);
+  const char* by_hand = "atomic deadline + steady_clock, twice";
+  report("gate check", "ns", m1(BOOT_CHECK), "clock_gettime(CLOCK_BOOTTIME)", m1(BOOT_READ), k);
+  report("guarded write", "ns", m1(BOOT_WRITE), by_hand, m1(PR_TWICE), k);
+  report("guarded write, 2 threads", "ns", m2(BOOT_WRITE), "1 thread", m1(BOOT_WRITE), k);
+  report("guarded write, log-only", "ns", m1(LOG_WRITE), by_hand, m1(PR_TWICE), k);
+  report("guarded write, gate disabled", "ns", m1(OFF_WRITE), "gate enabled", m1(BOOT_WRITE), k);
   report("guarded write, shared gate", "ns", m1(SHARED_WRITE), "in-process gate", m1(BOOT_WRITE),
          k);
-  report("guarded write, shared gate, 2 workers", "ns", m2(SHARED_WRITE),
-         "in-process gate, 2 threads", m2(BOOT_WRITE), k);
-  report("guarded write, log-only", "ns", m1(LOG_WRITE),
-         "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
-  report("guarded write, boottime, vs mutex", "ns", m1(BOOT_WRITE),
-         "std::mutex + steady_clock, twice", m1(MUTEX), k);
-  report("guarded write, boottime, 2 threads, vs mutex", "ns", m2(BOOT_WRITE),
-         "std::mutex + steady_clock, twice, 2 threads", m2(MUTEX), k);
-  report("guarded write, boottime, 2 threads, vs shared_mutex", "ns", m2(BOOT_WRITE),
-         "std::shared_mutex held, steady_clock twice, 2 threads", m2(SHARED_MUTEX), k);
-  report("guarded write, boottime, vs shared counter", "ns", m1(BOOT_WRITE),
-         "shared counter + steady_clock, twice", m1(COUNTER), k);
-  report("guarded write, boottime, 2 threads, vs shared counter", "ns", m2(BOOT_WRITE),
-         "shared counter + steady_clock, twice, 2 threads", m2(COUNTER), k);
 }

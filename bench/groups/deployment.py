@@ -93,8 +93,6 @@ class Group:
     failsafe: bool = True
     ttl_ms: int = DEFAULT_TTL_MS
     lag_ms: int = 0
-    # The server's number in each zone. By default the group has servers of its own.
-    placement: tuple[int, ...] | None = None
     machine: Machine = Machine()
 
     @property
@@ -103,8 +101,7 @@ class Group:
 
     @property
     def servers(self) -> list[Server]:
-        numbers = self.placement or [self.number] * len(ZONES)
-        return [Server(zone, numbers[zone], self.failsafe, self.machine) for zone in ZONES]
+        return [Server(zone, self.number, self.failsafe, self.machine) for zone in ZONES]
 
 
 class Deployment:

@@ -27,11 +27,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from deployment import DEFAULT_TTL_MS, ZONES, DedicatedCluster
-from fleet import SETTLE_S, process_status
 from report import report
 
 import tenure
 
+# Time for the extra position reports of a new group to subside.
+SETTLE_S = 3.0
 TICK_NS = 20_000_000
 BUSY_NS = 250_000_000
 SAMPLE_S = 5.0
@@ -301,7 +302,8 @@ class LiveFleet:
 
 
 def memory_mb(pid: int) -> float:
-    return process_status(pid, "RssAnon") * 1024 / 1e6
+    kibibytes = re.search(r"\nRssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]
+    return int(kibibytes) * 1024 / 1e6
 
 
 def largest_member_mb(members: Members) -> float:

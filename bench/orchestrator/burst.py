@@ -9,8 +9,8 @@ import threading
 import time
 from collections.abc import Iterator
 
+from members import SCHEDULES, Member, call_all, cluster
 from report import report
-from scheduling import SCHEDULES, Member, call_all, cluster
 
 import tenure
 

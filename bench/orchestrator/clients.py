@@ -10,8 +10,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from members import SCHEDULES, Member, cluster
 from report import report
-from scheduling import SCHEDULES, Member, cluster
 
 import tenure
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import resource
 import sys
-import threading
 import time
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
@@ -23,16 +22,9 @@ class Calls:
 
     def __init__(self, node: tenure.Node) -> None:
         self.node = node
-        self.spans: list[tuple[float, float]] = []
         self.starts: list[tuple[str, float]] = []
         self.ticks: deque[tuple[str, float, float]] = deque()
         self.clients: list[tenure.Node] = []
-        self.lock = threading.Lock()
-
-    def timed(self, _task: tenure.orchestrator.Task) -> None:
-        start = time.monotonic()
-        with self.lock:
-            self.spans.append((start, time.monotonic()))
 
     def late(self, task: tenure.orchestrator.Task) -> None:
         self.starts.append((task.schedule, time.time() - task.tick.timestamp()))
@@ -50,8 +42,6 @@ class Calls:
 
     def open(self) -> None:
         self.orch = self.node.orchestrator()
-        self.orch.task("nothing")(lambda _task: None)
-        self.orch.task("timed")(self.timed)
         self.orch.task("late")(self.late)
 
     def open_idle(self) -> None:
@@ -74,29 +64,6 @@ class Calls:
     def put(self, schedules: list[dict[str, Any]]) -> None:
         with ThreadPoolExecutor(16) as pool:
             list(pool.map(lambda fields: self.orch.schedule(**fields), schedules))
-
-    def remove(self, schedules: list[str]) -> None:
-        for schedule in schedules:
-            self.orch.remove(schedule)
-
-    def budget(self, name: str, limit: int) -> None:
-        self.orch.set_budget(name, limit)
-
-    def trigger(self, name: str, count: int, key: float) -> None:
-        for i in range(count):
-            self.orch.run_now(name.format(i), key=f"{key}-{i}")
-
-    def run_spans(self) -> list[tuple[float, float]]:
-        return list(self.spans)
-
-    def clear_spans(self) -> None:
-        self.spans.clear()
-
-    def next(self, schedule: str, count: int) -> float:
-        """Returns the seconds needed to compute one tick, excluding the datetime conversion."""
-        start = time.perf_counter()
-        ticks = len(self.orch._core.next_fires(schedule, None, count))
-        return (time.perf_counter() - start) / ticks
 
     def status(self) -> dict[str, Any]:
         return self.orch.status()

@@ -22,9 +22,3 @@ pub fn report(name: &str, unit: &str, ours: f64, reference: Reference, n: usize)
          \"ref\": {value}, \"ratio\": {ratio}, \"n\": {n}}}"
     );
 }
-
-/// Sorts the samples and returns their median; the upper one if their number is even.
-pub fn median(samples: &mut [f64]) -> f64 {
-    samples.sort_by(f64::total_cmp);
-    samples[samples.len() / 2]
-}

@@ -54,9 +54,8 @@ fn history(sim: &Simulation, id: &str) -> Vec<(i64, String, String, u64)> {
     lines.as_array().unwrap().iter().map(line).collect()
 }
 
-/// Returns the number of days to simulate and the expected history digest. The Python simulations
-/// (`test_orchestrator.py`, `bench/orchestrator`) check the same hash. `TENURE_YEAR=1` selects a
-/// year instead of a month.
+/// Returns the number of days to simulate and the expected history digest. The Python simulation in
+/// `test_orchestrator.py` checks the same hash. `TENURE_YEAR=1` selects a year instead of a month.
 fn golden_journal() -> (u64, String) {
     if std::env::var_os("TENURE_YEAR").is_some() {
         return (365, include_str!("../../golden/journal-year.txt").trim().to_owned());

@@ -15,10 +15,10 @@ use tenure::engine::{Backend, ClientEngine, LedgerReader};
 use tenure::ledger::{Op, Outcome, Query, QueryResult, Request};
 use tenure::node::{Gate, LockOptions, Node};
 
-use super::servers::Server;
-use super::{BenchResult, bench_error, free_ports};
 use crate::load::{self, Attack, Client, Scale};
+use crate::process::{Server, free_ports};
 use crate::report::{report, target};
+use crate::{BenchResult, bench_error};
 
 const LEASE_TTL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(600);

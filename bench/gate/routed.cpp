@@ -1,6 +1,6 @@
 // Compares a routed write, which first looks up the gate of a random shard, with a plain gated
 // write. They alternate in short slices, so that changes in machine speed affect them equally.
-#include "../gate/idle_host.h"
+#include "idle_host.h"
 
 namespace {
 
