@@ -9,7 +9,20 @@ use pyo3::sync::PyOnceLock;
 use tenure::base::interrupt::{InterruptPoll, interruptible};
 use tenure::base::{Error, Result, Status};
 
-static FROM_STATUS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+/// Returns `tenure.errors.from_status`.
+///
+/// `get_or_try_init` would take the GIL while it holds the cell. A daemon thread often gets its
+/// first error at exit, and would be parked there. The next error would then hang the main thread.
+fn from_status(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+    static CACHED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    if let Some(function) = CACHED.get(py) {
+        return Ok(function.bind(py).clone());
+    }
+    let function = py.import("tenure.errors")?.getattr("from_status")?;
+    // Fails only if another thread has stored the same function.
+    let _ = CACHED.set(py, function.clone().unbind());
+    Ok(function)
+}
 
 /// Builds the Python exception for an error of the core.
 pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
@@ -18,23 +31,18 @@ pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
 
 /// Like [`raise`], but also sets the exception's `reason` attribute.
 pub fn raise_with_reason(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
-    let built = FROM_STATUS
-        .get_or_try_init(py, || Ok(py.import("tenure.errors")?.getattr("from_status")?.unbind()))
-        .and_then(|f| {
-            f.call1(
-                py,
-                (
-                    error.status() as i32,
-                    error.message(),
-                    error.os_errno(),
-                    error.token(),
-                    reason,
-                    Duration::from_millis(error.retry_after_ms()).as_secs_f64(),
-                ),
-            )
-        });
+    let built = from_status(py).and_then(|f| {
+        f.call1((
+            error.status() as i32,
+            error.message(),
+            error.os_errno(),
+            error.token(),
+            reason,
+            Duration::from_millis(error.retry_after_ms()).as_secs_f64(),
+        ))
+    });
     match built {
-        Ok(exception) => PyErr::from_value(exception.into_bound(py)),
+        Ok(exception) => PyErr::from_value(exception),
         Err(error) => error,
     }
 }

@@ -27,6 +27,8 @@ mod replica;
 mod session;
 mod shards;
 mod statements;
+#[cfg(all(target_os = "linux", target_pointer_width = "64"))]
+mod thread_exit;
 mod watch;
 
 use std::collections::BTreeMap;

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 
+import pytest
+
 import tenure
 from waiting import LIMIT
 
@@ -55,3 +57,41 @@ def test_program_exits_quietly_while_its_threads_acquire_locks(start, service):
         warning = "a lock is still held, and is left to expire; release it first key=k{}\n"
         assert (result.code, result.out) == (0, "")
         assert result.err in ("", *map(warning.format, range(8)))
+
+
+UNDER_NATIVE_FRAMES = """
+import os, sys, threading, time, types, tenure.errors
+is_inside = threading.Event()
+def spin(*_):
+    is_inside.set()
+    while True:
+        time.sleep(0.001)
+class Spinning:
+    __fspath__ = spin
+class Lingering:
+    def __del__(self, sleep=time.sleep, write=os.write):
+        sleep(0.2)
+        write(1, b"finalized\\n")
+def convert_argument():
+    tenure._core.client_settings(Spinning())
+def raise_error():
+    tenure.InvalidArgumentError.__setattr__ = spin
+    tenure.due(cron="not cron")
+def drop_reference():
+    class Path:
+        def __fspath__(self):
+            return type("Name", (str,), {"__del__": spin})("/dev/null")
+    tenure._core.client_settings(Path())
+threading.Thread(target=globals()[sys.argv[1]], daemon=True).start()
+is_inside.wait()
+# The thread keeps the globals of this module alive, but not those of another.
+sys.modules["other"] = types.ModuleType("other")
+sys.modules["other"].lingering = Lingering()
+"""
+
+
+@pytest.mark.parametrize("way", ["convert_argument", "raise_error", "drop_reference"])
+def test_program_exits_while_a_thread_runs_python_code_under_the_extension(start, way):
+    """The thread takes the GIL during finalization, which is when CPython ends it."""
+    result = start(UNDER_NATIVE_FRAMES, way).wait()
+    assert (result.code, result.out, result.err) == (0, "finalized\n", "")
