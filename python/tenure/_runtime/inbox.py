@@ -80,28 +80,43 @@ class Inbox:
         for name, pending in self._unstarted.items():
             if pending:
                 start(self._serve, name, name)
-        if self._worker_setup and _is_forked_worker():
+        if self._worker_setup and "multiprocessing" in sys.modules:
             with contextlib.suppress(IndexError):  # Another thread may have run the setup.
                 self._worker_setup.pop()()
 
     def _close_at_worker_exit(self) -> None:
         """Arranges cleanup in a worker process forked by :mod:`multiprocessing`.
 
-        Such a process skips ``atexit`` hooks but joins its non-daemon threads. A non-daemon thread
-        therefore closes the nodes once all other threads have exited.
+        Such a process skips the ``atexit`` hooks that it has inherited. It runs the finalizers of
+        :mod:`multiprocessing`, and joins its non-daemon threads, in an order that depends on the
+        version of Python. The nodes must stay open until those threads have exited.
         """
-        from multiprocessing.util import Finalize  # noqa: PLC0415  # Only such processes need it.
+        from multiprocessing import util  # noqa: PLC0415  # Only such processes need it.
+
+        if self is not _current:
+            return
+        if not _is_forked_worker():
+            # A worker of a fork server imports the main module before it knows that it is a worker.
+            util.register_after_fork(self, Inbox._close_at_worker_exit)
+            return
 
         def close() -> None:
-            others = (closer, threading.main_thread())
+            others = (threading.current_thread(), threading.main_thread())
             # Repeat, because a thread may have started another before it exited.
             while working := [t for t in threading.enumerate() if not t.daemon and t not in others]:
                 for thread in working:
                     thread.join()
             _exit.run_hooks()
 
-        closer = threading.Thread(target=close, name="tenure-exit", daemon=False)
-        Finalize(None, closer.start, exitpriority=-1)
+        def finalize() -> None:
+            # The main thread counts as ended once it joins the others. Until then they may be
+            # waiting for it, as the idle threads of a pool do.
+            if threading.main_thread().is_alive():
+                threading.Thread(target=close, name="tenure-exit", daemon=False).start()
+            else:
+                close()
+
+        util.Finalize(None, finalize, exitpriority=-1)
 
     def _serve(self, name: str) -> None:
         try:
@@ -211,8 +226,8 @@ class Inbox:
 
 def _is_forked_worker() -> bool:
     """Returns whether this is a multiprocessing worker started by fork or forkserver."""
-    multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing is None or multiprocessing.parent_process() is None:
+    multiprocessing = sys.modules["multiprocessing"]
+    if multiprocessing.parent_process() is None:
         return False
     method = getattr(multiprocessing.current_process(), "_start_method", None)
     return bool((method or multiprocessing.get_start_method()) != "spawn")

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+import tenure
 from waiting import LIMIT
 
 WORKERS = """
@@ -78,3 +79,33 @@ def test_worker_releases_its_locks_on_exit(service, tmp_path, method):
         check=False,
     )
     assert (result.returncode, result.stdout, result.stderr) == (0, "worked\n" * 5, "")
+
+
+OPENED_ON_IMPORT = """
+import multiprocessing, sys, tenure
+
+if __name__ != "__main__":
+    node = tenure.connect(sys.argv[1], session_ttl=3600, request_timeout=60)
+
+def work():
+    gate = node.gate("writes")
+    gate.hold("job", ttl=3600)
+    gate.wait()
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload([])
+    worker = context.Process(target=work)
+    worker.start()
+    worker.join()
+    sys.exit(worker.exitcode)
+"""
+
+
+def test_worker_closes_a_node_that_its_main_module_opened(service, start, tmp_path):
+    script = tmp_path / "workers.py"
+    script.write_text(OPENED_ON_IMPORT)
+    result = start(command=[sys.executable, str(script), service.address]).wait()
+    assert (result.code, result.err) == (0, "")
+    with tenure.connect(service.address, request_timeout=LIMIT) as node:
+        assert node.holder("job") is None
