@@ -17,7 +17,7 @@ ALL_CPUS := x86_64 aarch64
 CPUS ?= $(ALL_CPUS)
 PARTS ?= test lint variants slow slow-rust faults etcd sql browser valgrind asan tsan upgrade sim \
   cost maintenance engines mutants models fuzz bench redis postgres rocksdb kubernetes portable \
-  docs dist
+  pythons docs dist
 LONG_PARTS := soak elections hostile orchestrator
 # Most real-process tests wait more than they compute, so two workers share each core.
 export JOBS ?= $(shell echo $$((2 * $$(nproc))))

@@ -105,6 +105,21 @@ case $1 in
     make python docs
     suite docs -n 0
     ;;
+  pythons)
+    scripts/tools.sh pythons
+    make python
+    status=0
+    for version in 3.10 3.15; do
+      environment=$CARGO_TARGET_DIR/pythons/$version
+      "$CARGO_TARGET_DIR/tools/python-$version-x86_64/bin/python" -m venv "$environment"
+      "$environment/bin/pip" install -q --disable-pip-version-check -c requirements-dev.txt \
+        eventlet gevent gunicorn mypy pytest{,-asyncio,-timeout,-xdist}
+      echo "$PWD/python" >"$environment/lib/python$version/site-packages/tenure-dev.pth"
+      "$environment/bin/python" -m pytest --junitxml "$TEST_REPORTS/pytest-$version.xml" \
+        -n "$JOBS" --dist worksteal "${tests[@]:-tests/python/runtime}" || status=1
+    done
+    exit $status
+    ;;
   valgrind)
     setup native valgrind
     make lib

@@ -100,7 +100,7 @@ for group in "$@"; do
       ;;
     pythons)
       conda_environment python-3.10-x86_64 python=3.10
-      conda_environment python-3.14-x86_64 python=3.14
+      conda_environment python-3.15-x86_64 python=3.15
       CONDA_OVERRIDE_GLIBC=2.17 conda_environment python-3.14-aarch64 \
         --platform linux-aarch64 --no-pyc python=3.14
       ;;

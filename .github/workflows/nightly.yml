@@ -22,6 +22,7 @@ jobs:
             runs: |
               PARTS="test lint variants slow etcd sql browser valgrind upgrade models bench docs"
               PARTS="redis postgres rocksdb kubernetes maintenance engines soak hostile orchestrator"
+              PARTS=pythons
               PARTS=faults MINUTES=20
               PARTS=elections MINUTES=60
           - build: sim

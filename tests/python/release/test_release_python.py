@@ -85,7 +85,7 @@ def test_description_has_no_relative_links(description):
     assert [target for target in targets if not target.startswith("https://")] == []
 
 
-@pytest.mark.parametrize("version", ["3.10", "3.14"])
+@pytest.mark.parametrize("version", ["3.10", "3.15"])
 def test_tutorial_and_description_run(description, tmp_path, version):
     python = fresh_environment(version, tmp_path / "venv")
     install_wheel(python)
@@ -95,14 +95,14 @@ def test_tutorial_and_description_run(description, tmp_path, version):
 
 
 def test_installation_guide_works(tmp_path):
-    python = fresh_environment("3.14", tmp_path / "venv")
+    python = fresh_environment("3.15", tmp_path / "venv")
     (tmp_path / X86_64.wheel).symlink_to(artifact(X86_64.wheel))
     (install_and_check,) = examples("install-wheel")
     run(["bash", "-ec", f". {python.parent}/activate\n{install_and_check}"], SLOW, cwd=tmp_path)
 
 
 def test_arm_wheel_is_a_client_of_x86_members(start, tmp_path):
-    python = fresh_environment("3.14", tmp_path / "venv")
+    python = fresh_environment("3.15", tmp_path / "venv")
     install_wheel(python)
     install_wheel(python, "--platform=manylinux2014_aarch64", "--target", tmp_path / "arm")
     members = {name: free_address() for name in "abc"}
@@ -120,7 +120,7 @@ def test_arm_wheel_is_a_client_of_x86_members(start, tmp_path):
 def test_sdist_installs(build, description, monkeypatch, tmp_path):
     # Optimization would take much longer, and does not depend on the sdist's contents.
     monkeypatch.setenv("MATURIN_PEP517_ARGS", "--profile=dev")
-    python = fresh_environment("3.14", tmp_path / "venv")
+    python = fresh_environment("3.15", tmp_path / "venv")
     # The sdist's files have the time of the commit, so cargo could reuse a build of other sources.
     packages = ("tenure", "tenure-cli", "tenure-program", "tenure-python", "tenure-sentinel")
     build(["cargo", "clean", "-q", *(f"--package={name}" for name in packages)], ROOT)
