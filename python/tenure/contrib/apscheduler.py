@@ -15,7 +15,7 @@ import math
 import re
 import threading
 from collections.abc import Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import date, datetime, timedelta, timezone
 from typing import Any, NamedTuple
 
 from apscheduler.events import (
@@ -102,14 +102,14 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
     def submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
         """Submits the runs that this process claims.
 
-        Raises ``ValueError`` if the job has a generated ID or jitter, because its runs would then
-        differ between processes.
+        Raises ``ValueError`` if the job's runs could differ between processes. That is so if it has
+        a generated ID, jitter, a custom trigger, an interval inside a combined trigger, or a
+        calendar interval that mixes months and days.
         """
         # APScheduler generates a random ID of 32 hex digits for a job that has none.
         if re.fullmatch("[0-9a-f]{32}", job.id):
             raise ValueError(f"{job.name}: give the job an id that all processes share")
-        if getattr(job.trigger, "jitter", None):
-            raise ValueError(f"{job.id}: jitter gives each process different run times; remove it")
+        _check_trigger(job.id, job.trigger)
         self._inner.submit_job(job, run_times)
 
     def _do_submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
@@ -184,6 +184,8 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
             # Without a start_date, intervals start at a different time in each process. Round to a
             # multiple of the interval since the Unix epoch, so all processes claim the same time.
             return _Run(run_time, name, tenure.due(job.trigger.interval, now=run_time))
+        if _kind(job.trigger) == "calendarinterval":
+            return _Run(run_time, name, _calendar_tick(job.trigger, run_time))
         return _Run(run_time, name, run_time)
 
     def _claims(self, job: Job, run: _Run, *, is_retry: bool = False) -> bool:
@@ -214,11 +216,63 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
+def _kind(trigger: Any) -> str:
+    """Returns the module that computes the trigger's times, relative to APScheduler's triggers."""
+    module: str = trigger.get_next_fire_time.__module__
+    return module.removeprefix("apscheduler.triggers.")
+
+
+def _check_trigger(job_id: str, trigger: Any, *, is_combined: bool = False) -> None:
+    """Raises ``ValueError`` unless all processes derive the same ticks from the trigger."""
+    kind, name = _kind(trigger), type(trigger).__name__
+    if getattr(trigger, "jitter", None):
+        cause = "jitter gives each process different run times; remove it"
+    elif kind == "combining":
+        for part in trigger.triggers:
+            _check_trigger(job_id, part, is_combined=True)
+        return
+    elif kind in ("cron", "date"):
+        return
+    elif kind not in ("interval", "calendarinterval"):
+        cause = f"{name} may fire at other times in each process; call node.once() in the job"
+    elif is_combined:
+        cause = f"a combined {name} starts at another time in each process; use a CronTrigger"
+    elif kind == "calendarinterval" and all(_calendar_length(trigger)):
+        cause = "an interval of months and days differs in each process; use only one of them"
+    else:
+        return
+    raise ValueError(f"cannot run {job_id} once: {cause}")
+
+
+def _calendar_length(trigger: Any) -> tuple[int, int]:
+    """Returns the months and the days of a calendar interval."""
+    return 12 * trigger.years + trigger.months, 7 * trigger.weeks + trigger.days
+
+
+def _calendar_tick(trigger: Any, run_time: datetime) -> datetime:
+    """Returns the trigger's time of day on the first day of the period that contains the run.
+
+    Periods count from a fixed date. The trigger's own ``start_date`` will not do, because it
+    defaults to the day on which the process started, and the default cannot be recognized.
+    """
+    day, (months, days) = run_time.astimezone(trigger.timezone).date(), _calendar_length(trigger)
+    if months:
+        year, month = divmod((12 * day.year + day.month - 1) // months * months, 12)
+        first = date(year, month + 1, 1)
+    else:
+        first = day - timedelta(days=day.toordinal() % days)
+    return datetime.combine(first, trigger._time)
+
+
 def _is_scheduled(trigger: Any, run_time: datetime, previous: datetime | None) -> bool:
     """Returns whether the trigger produced ``run_time``, as opposed to a request to run now."""
     if isinstance(trigger, CronTrigger):
         scheduled = trigger.get_next_fire_time(None, run_time)
         return scheduled is not None and scheduled.timestamp() == run_time.timestamp()
+    if _kind(trigger) == "calendarinterval":
+        return bool(
+            run_time.astimezone(trigger.timezone).time() == trigger._time.replace(tzinfo=None)
+        )
     if not isinstance(trigger, IntervalTrigger):
         return True
     # After a manual run, the intervals count from that run.

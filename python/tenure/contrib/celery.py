@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import Any
 
 from celery.beat import PersistentScheduler, ScheduleEntry
+from celery.schedules import crontab, solar
 from celery.schedules import schedule as interval
 from celery.utils.log import get_logger
 
@@ -28,6 +29,9 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
     Every process tries to *claim* each due task with ``Node.once``, and at most one succeeds.
     Without a quorum, the claim is repeated, and the task is sent when the cluster is back. An entry
     that falls due several times during an outage is sent once, as after a restart of beat.
+
+    A custom schedule needs a ``remaining_estimate`` that leads to fixed times, as that of
+    ``crontab`` does. Otherwise its task is not sent, and an error is logged whenever it is due.
     """
 
     @cached_property
@@ -42,8 +46,19 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
 
     def apply_entry(self, entry: ScheduleEntry, producer: Any = None) -> None:
         """Sends a task that is due, unless another process has claimed it."""
-        if entry.name not in self._in_doubt:
-            self._claim(entry, _tick(entry), producer)
+        if entry.name in self._in_doubt:
+            return
+        try:
+            tick = _tick(entry)
+        except Exception as error:  # It would end beat, and so all other entries.
+            _logger.error(
+                "cannot send %s: its schedule gives no time that all processes agree on (%r); "
+                "use crontab or an interval",
+                entry.name,
+                error,
+            )
+        else:
+            self._claim(entry, tick, producer)
 
     def tick(self, *args: Any, **kwargs: Any) -> float:
         """Repeats the claims that got no response, and then sends the next task that is due."""
@@ -105,6 +120,12 @@ def _tick(entry: ScheduleEntry) -> datetime:
         window *= 2
     while tick < (following := _next_tick(schedule, tick)) <= latest:
         tick = following
+    if type(schedule) not in (crontab, solar):
+        second = timedelta(seconds=1)
+        if tick > latest:
+            raise ValueError("is_due and remaining_estimate disagree")
+        if _next_tick(schedule, tick - second) != tick or _next_tick(schedule, tick) <= tick:
+            raise ValueError("remaining_estimate does not lead to fixed times")
     return tick
 
 

@@ -161,6 +161,56 @@ def test_apscheduler_starts_only_claimed_ticks(submit_job, caplog):
     assert "cannot start job for" in caplog.text
 
 
+def test_apscheduler_refuses_triggers_that_differ_between_processes(submit_job):
+    from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
+    from apscheduler.triggers.combining import AndTrigger, OrTrigger
+    from apscheduler.triggers.cron import CronTrigger
+    from apscheduler.triggers.date import DateTrigger
+    from apscheduler.triggers.interval import IntervalTrigger
+
+    class Custom(CronTrigger):
+        def get_next_fire_time(self, previous_fire_time, now):
+            return now + timedelta(days=1)
+
+    class Renamed(CronTrigger):
+        pass
+
+    hourly = CronTrigger(hour="*")
+    for trigger in (
+        OrTrigger([hourly, IntervalTrigger(hours=1)]),
+        OrTrigger([hourly, AndTrigger([CalendarIntervalTrigger(weeks=2)])]),
+        OrTrigger([hourly, CronTrigger(hour=3, jitter=5)]),
+        OrTrigger([hourly], jitter=5),
+        OrTrigger([hourly, Custom()]),
+        CalendarIntervalTrigger(months=1, days=1),
+        Custom(),
+    ):
+        with pytest.raises(ValueError, match=r"cannot run job once: .* each process"):
+            submit_job(trigger, [TICK])
+    fixed = OrTrigger([AndTrigger([hourly, Renamed(minute=0)]), DateTrigger(TICK)])
+    assert [submit_job(fixed, [TICK]) for _ in range(2)] == [[TICK], []]
+
+
+@pytest.mark.parametrize("length", [{"days": 1}, {"weeks": 1}, {"months": 2}, {"years": 1}])
+def test_apscheduler_runs_a_calendar_interval_once_per_period(submit_job, length):
+    """The default start is the day on which each process has started."""
+    from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
+
+    runs = []
+    for start in ("2015-03-04", "2015-03-05"):
+        trigger = CalendarIntervalTrigger(
+            **length, hour=23, start_date=start, timezone="America/New_York"
+        )
+        at = None
+        for _ in range(6):
+            at = trigger.get_next_fire_time(at, TICK)
+            runs.append((at, trigger))
+    runs.sort(key=lambda run: run[0])
+    started = [at for at, trigger in runs if submit_job(trigger, [at])]
+    assert len(started) == len(set(started))
+    assert len(started) in (6, 7)
+
+
 def test_apscheduler_starts_a_tick_whose_claim_outlasts_the_misfire_grace_time(monkeypatch):
     pytest.importorskip("apscheduler", reason="APScheduler is not installed")
     from apscheduler.executors import base, debug
@@ -403,6 +453,42 @@ def start_beat(name, node, path, sent):
     scheduler.add(name="cleanup", task="t", schedule=3600, last_run_at=TICK)
     scheduler.tick()
     return scheduler
+
+
+@pytest.mark.suite("slow")
+def test_celery_refuses_only_the_schedules_that_have_no_fixed_times(node, tmp_path, caplog):
+    celery = pytest.importorskip("celery", reason="Celery is not installed")
+    from celery.schedules import BaseSchedule, crontab
+
+    from tenure.contrib.celery import OnceScheduler
+
+    class OnlyIsDue(BaseSchedule):
+        pass
+
+    class Relative(BaseSchedule):
+        def remaining_estimate(self, last_run_at):
+            return last_run_at + timedelta(minutes=7) - self.now()
+
+    class Hourly(BaseSchedule):
+        def remaining_estimate(self, last_run_at):
+            return last_run_at.replace(minute=0, second=0) + timedelta(hours=1) - self.now()
+
+    class Workdays(crontab):
+        pass
+
+    app = celery.Celery(broker="memory://", set_as_current=False)
+    app.now = lambda: TICK
+    scheduler, sent = OnceScheduler(app, schedule_filename=str(tmp_path / "beat")), []
+    scheduler.node, scheduler.apply_async = node, lambda entry, **_: sent.append(entry.name)
+    for schedule in (OnlyIsDue(), Relative(), Hourly(), Workdays(minute=0)) * 2:
+        name, last = type(schedule).__name__, TICK - timedelta(hours=1)
+        scheduler.apply_entry(
+            scheduler.Entry(name=name, task="t", schedule=schedule, last_run_at=last, app=app)
+        )
+    scheduler.close()
+    assert sent == ["Hourly", "Workdays"]
+    assert "cannot send OnlyIsDue: its schedule" in caplog.text
+    assert "cannot send Relative: its schedule" in caplog.text
 
 
 @pytest.mark.suite("slow")
