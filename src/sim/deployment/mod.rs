@@ -116,6 +116,15 @@ fn run_release(
     release: SimulatedRelease,
     scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send,
 ) -> RunResult {
+    run_unbooted(seed, async move |deployment| {
+        deployment.machines.iter().for_each(|machine| *lock(&machine.release) = release);
+        deployment.start().await;
+        scenario(deployment).await;
+    })
+}
+
+/// Runs `scenario` against machines that have no processes yet.
+fn run_unbooted(seed: u64, scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send) -> RunResult {
     diagnostics::watch_panics();
     seeding::run_on_seeded_thread(seed, move || {
         simulated_thread::enable();
@@ -123,17 +132,13 @@ fn run_release(
         runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
             let deployment = Arc::new(Deployment::new(seed));
             let Deployment { trace, counts, machines, .. } = &*deployment;
-            machines.iter().for_each(|machine| *lock(&machine.release) = release);
             let log = diagnostics::TraceLog(trace.clone());
             let _log = trace.has_file().then(|| tracing::subscriber::set_default(log));
             let checked = async {
                 tokio::select! {
                     biased;
                     () = deployment.check_safety() => {}
-                    () = async {
-                        deployment.start().await;
-                        scenario(&deployment).await;
-                    } => {}
+                    () = scenario(&deployment) => {}
                 }
             };
             // Even after a failure, the threads must be unwound while the runtime exists.

@@ -12,6 +12,7 @@ mod outages;
 mod status;
 mod upgrades;
 mod verdicts;
+mod workers;
 
 use std::sync::Arc;
 use std::time::Duration;
