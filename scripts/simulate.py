@@ -43,10 +43,10 @@ class Simulator:
 # Most defects were found by the first two, which get half of the time. The longest start first.
 SIMULATORS = {
     "groups": Simulator(
-        "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 15
+        "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 17
     ),
     "orchestrator": Simulator(
-        "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 9
+        "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 11
     ),
     "deployment": Simulator("sim::deployment::tests::random_faults_leave_the_core_live", 12, 6),
     "lingering": Simulator(
@@ -54,6 +54,9 @@ SIMULATORS = {
     ),
     "maintenance": Simulator(
         "sim::deployment::tests::maintenance::random_operations_cost_nothing", 6, 3
+    ),
+    "workers": Simulator(
+        "sim::deployment::tests::workers::handlers_run_once_through_random_outages", 50, 4
     ),
     "three-members": Simulator("sim::runs::three_members", 20, 2),
     "five-members": Simulator("sim::runs::five_members", 10, 2),

@@ -201,6 +201,16 @@ impl Planner {
     /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
     /// come from the same clock as in [`Planner::apply`].
     pub fn plan(&mut self, wall_ms: i64, local_ms: u64) -> Plan {
+        self.plan_except(&|_| false, wall_ms, local_ms)
+    }
+
+    /// Like [`Planner::plan`], but proposes nothing for the schedules whose IDs are held back.
+    pub fn plan_except(
+        &mut self,
+        is_held: &dyn Fn(&str) -> bool,
+        wall_ms: i64,
+        local_ms: u64,
+    ) -> Plan {
         let now_ms = self.now_ms(wall_ms);
         let mut capacity = AvailableCapacity::new(
             std::mem::take(&mut self.workers),
@@ -220,6 +230,11 @@ impl Planner {
             let mut all = Vec::new();
             for id in ids {
                 if !seen.insert(id.clone()) {
+                    continue;
+                }
+                if is_held(&id) {
+                    self.backlog.remove(&id);
+                    self.set_timer(&id, now_ms + REJECTION_BACKOFF_MS);
                     continue;
                 }
                 let evaluated = self.evaluate(&id, &capacity.workers, (now_ms, local_ms));

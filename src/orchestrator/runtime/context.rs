@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::OrchestratorCore;
+use super::lease::{LeaseTerm, RunLease};
 use super::phase::RETRY_NS;
 use super::run_lock::RunLockGuard;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::Condvar;
-use crate::base::{Error, Moment, Result, Status, Token};
+use crate::base::{Clock, Error, Moment, Result, Status, Token};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{CHECKPOINT_MAX, OrchOp, OrchOutcome, Schedule, Throttle};
 
@@ -32,7 +33,8 @@ pub enum Stop {
     TimedOut = 2,
     /// The schedule's time window, the period in which its runs may execute, has closed.
     WindowClosed = 3,
-    /// The attempt's lease was lost. Another attempt may already be running.
+    /// The attempt's lease was lost. Another attempt may start at any moment, so there is no grace
+    /// period.
     Lost = 4,
     /// The orchestrator is closing.
     Closing = 5,
@@ -68,13 +70,6 @@ impl Stop {
             Stop::Halted => "halted",
         }
     }
-}
-
-/// Returns how long the holder may rely on a lease after sending its renewal, in ns. To allow for
-/// clock drift, subtracts 2% of the TTL and a margin of 200 ms (at most a quarter of the TTL).
-fn safe_lease_ns(lease_ms: u32) -> u64 {
-    let lease = u64::from(lease_ms) * NS_PER_MS;
-    lease - lease / 50 - (200 * NS_PER_MS).min(lease / 4)
 }
 
 /// State of a request that an attempt cannot continue without: the renewal that confirms it, the
@@ -120,12 +115,17 @@ pub(super) struct RunAttempt {
     checkpoints: AtomicU64,
     /// Set when the first handler starts.
     pub(super) has_started: AtomicBool,
+    /// The first request to stop. It is never [`Stop::Lost`].
     stop: AtomicU8,
+    /// Set once the attempt cannot go on: the ledger has refused it, its run lock is gone, or a
+    /// lapse of its lease has interrupted a handler.
+    is_lost: AtomicBool,
+    /// Set once the ledger has ended the attempt. Until then, it is renewed even if it is lost.
+    is_refused: AtomicBool,
     /// Set before the attempt's outcome is reported. From then on the attempt no longer owns the
     /// run, even if its lease has time left.
     is_finished: AtomicBool,
-    /// Send time of the latest acknowledged renewal.
-    acked: Mutex<Moment>,
+    pub(super) lease: RunLease,
     /// Send time of the latest renewal, acknowledged or not, in BOOTTIME ns.
     pub(super) sent_ns: AtomicU64,
     /// When the next renewal is due, in BOOTTIME ns.
@@ -154,6 +154,7 @@ impl RunAttempt {
             run,
             token,
             number,
+            lease: RunLease::new(schedule.lease_ms),
             schedule,
             target,
             tick_ms,
@@ -164,8 +165,9 @@ impl RunAttempt {
             checkpoints: AtomicU64::new(0),
             has_started: AtomicBool::new(false),
             stop: AtomicU8::new(0),
+            is_lost: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             is_finished: AtomicBool::new(false),
-            acked: Mutex::default(),
             sent_ns: AtomicU64::new(0),
             renewal_due_ns: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
@@ -185,21 +187,46 @@ impl RunAttempt {
         }
     }
 
+    /// Returns why no further task may start. A request comes before a loss, because it has a grace
+    /// period to enforce and an outcome to report.
     pub(super) fn stop(&self) -> Stop {
-        Stop::from_u8(self.stop.load(SeqCst))
+        match Stop::from_u8(self.stop.load(SeqCst)) {
+            Stop::No if self.is_lost() => Stop::Lost,
+            requested => requested,
+        }
     }
 
-    /// Signals the handlers to stop. The first reason wins, except that [`Stop::Lost`] overrides
-    /// any other.
+    /// Asks the handlers to stop. The first reason wins.
     pub(super) fn signal_stop(&self, reason: Stop) {
-        let change = |old: u8| {
-            (old == 0 || (reason == Stop::Lost && old != Stop::Lost as u8)).then_some(reason as u8)
-        };
-        if self.stop.fetch_update(SeqCst, SeqCst, change).is_ok() {
-            // Lock the mutex so that a waiter cannot miss the wakeup after checking `stop`.
-            let _guard = self.stop_signal.0.lock().unwrap_or_else(PoisonError::into_inner);
-            self.stop_signal.1.notify_all();
+        debug_assert!(!matches!(reason, Stop::No | Stop::Lost));
+        if self.stop.compare_exchange(Stop::No as u8, reason as u8, SeqCst, SeqCst).is_ok() {
+            self.wake_handlers();
         }
+    }
+
+    pub(super) fn lose(&self) {
+        if !self.is_lost.swap(true, SeqCst) {
+            self.wake_handlers();
+        }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost.load(SeqCst)
+    }
+
+    pub(super) fn note_refusal(&self) {
+        self.lose();
+        self.is_refused.store(true, SeqCst);
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(SeqCst)
+    }
+
+    fn wake_handlers(&self) {
+        // Lock the mutex so that a waiter cannot miss the wakeup after checking `stop`.
+        let _guard = self.stop_signal.0.lock().unwrap_or_else(PoisonError::into_inner);
+        self.stop_signal.1.notify_all();
     }
 
     /// Notes that the handlers are given up `time_ns` after `since_ns` (BOOTTIME), or earlier.
@@ -209,15 +236,15 @@ impl RunAttempt {
     }
 
     /// Starts the local lease from the first acknowledged renewal.
-    pub(super) fn confirm(&self, sent: Moment) {
-        self.renewed(sent);
+    pub(super) fn confirm(&self, sent: Moment, clock: &dyn Clock) {
+        self.renewed(sent, clock);
         self.note_renewal_sent(sent);
         self.started.get_or_init(|| sent);
     }
 
     pub(super) fn note_renewal_sent(&self, sent: Moment) {
         self.sent_ns.store(sent.boottime_ns, SeqCst);
-        self.renewal_due_ns.store(sent.boottime_ns + self.renewal_period_ns(), SeqCst);
+        self.renewal_due_ns.store(sent.boottime_ns + self.lease.renewal_period_ns(), SeqCst);
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
@@ -229,31 +256,14 @@ impl RunAttempt {
         self.started.get().map_or(0, |started| started.elapsed_ns(now))
     }
 
-    pub(super) fn renewed(&self, sent: Moment) {
+    pub(super) fn renewed(&self, sent: Moment, clock: &dyn Clock) {
         self.is_failing.store(false, SeqCst);
-        let mut acked = self.acked.lock().unwrap_or_else(PoisonError::into_inner);
-        // Never move backward if acknowledgements arrive out of order.
-        if sent.boottime_ns > acked.boottime_ns {
-            *acked = sent;
-        }
-    }
-
-    /// Returns the holder's conservative estimate of the remaining lease time, in ns.
-    pub(super) fn remaining_ns(&self, now: Moment) -> u64 {
-        if self.stop() == Stop::Lost {
-            return 0;
-        }
-        let acked = *self.acked.lock().unwrap_or_else(PoisonError::into_inner);
-        safe_lease_ns(self.schedule.lease_ms).saturating_sub(acked.elapsed_ns(now))
+        self.lease.renewed(sent, clock);
     }
 
     /// Invalidates the local lease, so that a handler that is still running fails its next check.
     pub(super) fn close(&self) {
         self.is_finished.store(true, SeqCst);
-    }
-
-    pub(super) fn renewal_period_ns(&self) -> u64 {
-        u64::from(self.schedule.lease_ms) * NS_PER_MS / 3
     }
 
     fn wait_stop(&self, timeout: Duration) -> bool {
@@ -277,6 +287,7 @@ pub(super) struct TaskTry {
     pub(super) attempt: Arc<RunAttempt>,
     pub(super) task: usize,
     pub(super) number: u32,
+    term: LeaseTerm,
     checkpoint: Mutex<Vec<u8>>,
     core: Weak<OrchestratorCore>,
     finished: AtomicBool,
@@ -334,11 +345,26 @@ impl TaskTry {
         self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the time for which this try may rely on the lease, in ns.
+    fn remaining_ns(&self, core: &OrchestratorCore) -> u64 {
+        let attempt = &self.attempt;
+        if attempt.is_lost() { 0 } else { attempt.lease.remaining_ns(self.term, core.clock()) }
+    }
+
+    /// Returns the orchestrator, unless it is gone or has finished the attempt.
+    fn owner(&self) -> Option<Arc<OrchestratorCore>> {
+        self.core.upgrade().filter(|_| !self.attempt.is_finished.load(SeqCst))
+    }
+
     fn finish(&self, result: TaskResult) {
         if self.finished.swap(true, SeqCst) {
             return;
         }
         if let Some(core) = self.core.upgrade() {
+            // The handler was told to fail, so only `lost_retries` may repeat its task.
+            if result.is_err() && self.remaining_ns(&core) == 0 {
+                self.attempt.lose();
+            }
             core.queue_task_result(self.attempt.run, self.attempt.token, self.task, result);
         }
     }
@@ -363,6 +389,7 @@ impl TaskContext {
     ) -> TaskContext {
         let now = core.now().boottime_ns;
         TaskContext(Arc::new(TaskTry {
+            term: attempt.lease.term(),
             attempt,
             task,
             number,
@@ -488,18 +515,20 @@ impl TaskContext {
 
     /// Returns why the handler must stop, or [`Stop::No`].
     pub fn stop(&self) -> Stop {
-        if self.0.attempt.stop() == Stop::No && self.remaining().is_zero() {
-            return Stop::Lost;
+        match (self.0.owner(), self.0.attempt.stop()) {
+            (Some(core), _) if self.0.remaining_ns(&core) == 0 => Stop::Lost,
+            (None, Stop::No) => Stop::Lost,
+            (_, reason) => reason,
         }
-        self.0.attempt.stop()
     }
 
-    /// Returns true from shortly before a handler that was signaled to stop is given up, at the end
-    /// of `grace_ms` or of a close's timeout. A binding that can interrupt the handler does so
-    /// then.
+    /// Returns true once the lease has ended, and from shortly before a handler that was signaled
+    /// to stop is given up, at the end of `grace_ms` or of a close's timeout. A binding that can
+    /// interrupt the handler does so then.
     pub fn is_out_of_time(&self) -> bool {
         let limit_ns = self.0.attempt.out_of_time_ns.load(SeqCst);
-        self.0.core.upgrade().is_none_or(|core| core.now().boottime_ns >= limit_ns)
+        self.remaining().is_zero()
+            || self.0.core.upgrade().is_none_or(|core| core.now().boottime_ns >= limit_ns)
     }
 
     /// Waits up to `timeout` for a stop signal. Returns whether the handler must stop.
@@ -542,10 +571,7 @@ impl TaskContext {
     /// Returns a conservative local estimate of the remaining lease time. Does not contact the
     /// ledger.
     pub fn remaining(&self) -> Duration {
-        let core = self.0.core.upgrade().filter(|_| !self.0.attempt.is_finished.load(SeqCst));
-        core.map_or(Duration::ZERO, |core| {
-            Duration::from_nanos(self.0.attempt.remaining_ns(core.now()))
-        })
+        Duration::from_nanos(self.0.owner().map_or(0, |core| self.0.remaining_ns(&core)))
     }
 
     /// Returns the throttle (duty cycle and byte rate limit) currently in effect, according to the

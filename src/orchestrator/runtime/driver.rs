@@ -101,7 +101,8 @@ impl ElectedPlanner for ScheduleDriver {
         let local_ms = core.local_ms();
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
-        let plan = self.planner.plan(wall_ms, local_ms);
+        let is_held = |id: &str| lock(&core.declarations).is_unwritten(id);
+        let plan = self.planner.plan_except(&is_held, wall_ms, local_ms);
         let now_ms = self.planner.now_ms(wall_ms);
         let until_ns = |at_ms: i64| ((at_ms - now_ms).max(0) as u64).saturating_mul(NS_PER_MS);
         let has_more = self.planner.cursor().has_more();

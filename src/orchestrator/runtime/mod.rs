@@ -12,10 +12,12 @@
 mod api;
 mod clock_report;
 mod context;
+mod declarations;
 mod driver;
 mod group_targets;
 mod host;
 mod json;
+mod lease;
 mod metrics;
 mod phase;
 mod reads;
@@ -44,6 +46,7 @@ pub use crate::ledger::schedules::{
 };
 
 use self::clock_report::WallClockReport;
+use self::declarations::Declarations;
 use self::driver::ScheduleDriver;
 use self::host::TargetLister;
 use self::metrics::OrchestratorMetrics;
@@ -189,6 +192,8 @@ pub(crate) struct OrchestratorCore {
     registration: Mutex<WorkerRegistration>,
     clock_report: Mutex<WallClockReport>,
     election: Mutex<PlannerElection<ScheduleDriver>>,
+    /// Lock order: after `election` and `runs`.
+    declarations: Mutex<Declarations>,
     /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
     runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
     /// The schedule of each handler that has not returned, by (run, token, task). A handler can
@@ -358,6 +363,7 @@ impl Session {
             registration: Mutex::default(),
             clock_report: Mutex::default(),
             election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),
+            declarations: Mutex::default(),
             runs: Mutex::default(),
             running_handlers: Mutex::default(),
             is_worker: AtomicBool::new(false),

@@ -5,9 +5,9 @@
 //!     -> Reporting
 //! ```
 //!
-//! An attempt skips the phases that it does not need. Its results are sent until the ledger
-//! answers, even after the lease has ended on this node's clock: the ledger clock stalls without a
-//! leader, so the attempt may still be current.
+//! An attempt skips the phases that it does not need. A lapse of its [lease](super::lease) is no
+//! phase: the ledger may still be waiting for the attempt, so tasks wait for the next renewal, and
+//! results are sent until the ledger answers.
 
 use std::sync::Arc;
 
@@ -20,6 +20,9 @@ use crate::ledger::schedules::{AttemptOutcome, Schedule};
 pub(super) const RETRY_NS: u64 = 300 * NS_PER_MS;
 /// Timeout for host callbacks, in ns.
 pub(super) const CALLBACK_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
+/// Longest time that an outcome waits for the release of the run lock, in ns. The release may have
+/// to wait for a renewal of that lock.
+const RELEASE_TIMEOUT_NS: u64 = 2 * CALLBACK_TIMEOUT_NS;
 /// Delay before retrying a run that a precondition has postponed, in ms.
 pub(super) const POSTPONE_MS: u32 = 5_000;
 
@@ -43,18 +46,20 @@ pub(super) enum RunPhase {
     /// Waiting for the lock service to grant the run lock.
     AcquiringLock,
     /// Tasks are executing. An attempt that is stopped before any task starts also passes through
-    /// this phase on its way to [`RunPhase::Stopping`].
+    /// this phase. A lost attempt stays in it for as long as the ledger waits for its handlers.
     Running { lock: Option<RunLockGuard> },
-    /// The handlers have been signaled to stop.
+    /// The handlers were asked to stop, or the ledger has refused the attempt.
     Stopping {
         lock: Option<RunLockGuard>,
         /// Start of the grace period, the time that handlers get to stop, in BOOTTIME ns.
         since_ns: u64,
     },
-    /// The lease is lost, and the handlers have outlasted the grace period. They may yet succeed.
-    Abandoned,
     /// The attempt has finished, and its run lock is being released.
-    ReleasingLock { end: RunOutcome },
+    ReleasingLock {
+        end: RunOutcome,
+        /// When the release started, in BOOTTIME ns.
+        since_ns: u64,
+    },
     /// The outcome is being written to the ledger.
     Reporting { end: RunOutcome },
     /// There is no outcome to report.
@@ -91,8 +96,12 @@ pub(super) struct PhaseInputs<'a> {
     /// Current time, in BOOTTIME ns.
     pub(super) now_ns: u64,
     pub(super) stop: Stop,
-    /// The holder's conservative estimate of the remaining lease time, in ns.
-    pub(super) lease_remaining_ns: u64,
+    /// Whether the ledger has ended the attempt.
+    pub(super) is_refused: bool,
+    /// See [`super::lease::RunLease::is_fresh`].
+    pub(super) has_fresh_lease: bool,
+    /// Whether this worker has declared another definition; see [`super::declarations`].
+    pub(super) is_replaced: bool,
     /// Set once the ledger has acknowledged the first renewal.
     pub(super) confirmed: bool,
     pub(super) request: RequestState,
@@ -146,10 +155,7 @@ impl RunPhase {
     pub(super) fn is_finished(&self) -> bool {
         matches!(
             self,
-            RunPhase::Abandoned
-                | RunPhase::ReleasingLock { .. }
-                | RunPhase::Reporting { .. }
-                | RunPhase::Finished
+            RunPhase::ReleasingLock { .. } | RunPhase::Reporting { .. } | RunPhase::Finished
         )
     }
 
@@ -175,11 +181,12 @@ impl RunPhase {
                 }
                 after_preconditions(inputs)
             }
-            RunPhase::Confirming if stop == Stop::Lost => match inputs.request {
-                RequestState::Unsent => (RunPhase::Finished, RunAction::Discard),
-                // The ledger may have recorded the run as accepted.
-                _ => (RunPhase::Reporting { end: hand_back(stop) }, RunAction::Continue),
-            },
+            RunPhase::Confirming if inputs.is_refused => (RunPhase::Finished, RunAction::Discard),
+            RunPhase::Confirming
+                if inputs.is_replaced && inputs.request != RequestState::InFlight =>
+            {
+                (RunPhase::Reporting { end: replaced_definition() }, RunAction::Continue)
+            }
             RunPhase::Confirming
                 if stop == Stop::Closing && inputs.request == RequestState::Unsent =>
             {
@@ -189,54 +196,52 @@ impl RunPhase {
                 (RunPhase::Confirming, send_if_due(&inputs, RunAction::Confirm))
             }
             RunPhase::CheckingPreconditions { since_ns } => match result {
-                Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
+                Some(HostResult::Rejected(end)) => finish_attempt(end, None, &inputs),
                 Some(_) => after_preconditions(inputs),
                 None if stop != Stop::No => (RunPhase::Running { lock: None }, RunAction::Continue),
                 None => {
                     let remaining_ns =
                         CALLBACK_TIMEOUT_NS.saturating_sub(now_ns.saturating_sub(since_ns));
                     if remaining_ns == 0 {
-                        return finish_attempt(precondition_timeout(), None, stop);
+                        return finish_attempt(precondition_timeout(), None, &inputs);
                     }
-                    let next_ns = remaining_ns.min(inputs.lease_remaining_ns.max(1));
-                    (RunPhase::CheckingPreconditions { since_ns }, RunAction::Wait(next_ns))
+                    (RunPhase::CheckingPreconditions { since_ns }, RunAction::Wait(remaining_ns))
                 }
             },
             RunPhase::AcquiringLock => match result {
                 Some(HostResult::LockAcquired(lock)) => {
                     (RunPhase::Running { lock: Some(lock) }, RunAction::Continue)
                 }
-                Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
-                _ => (
-                    RunPhase::AcquiringLock,
-                    RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
-                ),
+                Some(HostResult::Rejected(end)) => finish_attempt(end, None, &inputs),
+                _ => (RunPhase::AcquiringLock, RunAction::Wait(u64::MAX)),
             },
-            RunPhase::Running { lock } if stop != Stop::No => stopping(lock, now_ns, inputs),
-            RunPhase::Running { lock } => match inputs.progress {
-                RunProgress::Finished(end) => finish_attempt(end, lock, stop),
-                RunProgress::Unfinished { ready, next_ns }
-                    if ready.is_empty() || inputs.has_unrecorded_task =>
-                {
-                    (RunPhase::Running { lock }, RunAction::Wait(next_ns))
-                }
-                RunProgress::Unfinished { ready: tasks, next_ns } => {
-                    (RunPhase::Running { lock }, RunAction::StartTasks { tasks, next_ns })
+            RunPhase::Running { lock }
+                if inputs.is_refused || !matches!(stop, Stop::No | Stop::Lost) =>
+            {
+                stopping(lock, now_ns, inputs)
+            }
+            RunPhase::Running { lock } => match &inputs.progress {
+                RunProgress::Finished(end) => finish_attempt(end.clone(), lock, &inputs),
+                RunProgress::Unfinished { ready, next_ns } => {
+                    let action = if ready.is_empty() || inputs.has_unrecorded_task {
+                        RunAction::Wait(*next_ns)
+                    } else if inputs.has_fresh_lease {
+                        RunAction::StartTasks { tasks: ready.clone(), next_ns: *next_ns }
+                    } else {
+                        RunAction::Wait(RETRY_NS.min(*next_ns))
+                    };
+                    (RunPhase::Running { lock }, action)
                 }
             },
             RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, inputs),
-            RunPhase::Abandoned => match inputs.progress {
-                RunProgress::Finished(end) => finish_attempt(end, None, stop),
-                RunProgress::Unfinished { .. } => (RunPhase::Abandoned, RunAction::Wait(u64::MAX)),
-            },
-            // Report the outcome even if the release failed: the lock will expire.
-            RunPhase::ReleasingLock { end } if result.is_some() => {
-                (RunPhase::Reporting { end }, RunAction::Continue)
+            RunPhase::ReleasingLock { end, since_ns } => {
+                let remaining_ns = (since_ns + RELEASE_TIMEOUT_NS).saturating_sub(now_ns);
+                // Report the outcome even if the release fails or hangs: the lock will expire.
+                if result.is_some() || remaining_ns == 0 {
+                    return (RunPhase::Reporting { end }, RunAction::Continue);
+                }
+                (RunPhase::ReleasingLock { end, since_ns }, RunAction::Wait(remaining_ns))
             }
-            RunPhase::ReleasingLock { end } => (
-                RunPhase::ReleasingLock { end },
-                RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
-            ),
             phase @ (RunPhase::Reporting { .. } | RunPhase::Finished)
                 if inputs.has_unrecorded_task =>
             {
@@ -257,14 +262,22 @@ fn send_if_due(inputs: &PhaseInputs<'_>, send: RunAction) -> RunAction {
     inputs.request.wait_ns(inputs.now_ns).map_or(send, RunAction::Wait)
 }
 
-/// Returns the outcome of an attempt that stops before any handler has started. The run goes to
-/// another worker, and does not count as lost.
+/// Returns the outcome of an attempt that stops without having interrupted a task. The next attempt
+/// runs the remaining tasks, and this one does not count as lost.
 pub(super) fn hand_back(stop: Stop) -> RunOutcome {
     let message = match stop {
         Stop::Closing => "the worker is leaving",
-        _ => "the lease expired before a handler started",
+        _ => "the lease or the lock expired before the next task",
     };
     RunOutcome { end: AttemptOutcome::Postponed { retry_ms: 0 }, message: message.to_owned() }
+}
+
+fn replaced_definition() -> RunOutcome {
+    RunOutcome {
+        // The write may still be on its way.
+        end: AttemptOutcome::Postponed { retry_ms: (RETRY_NS / NS_PER_MS) as u32 },
+        message: "the worker has declared another definition".to_owned(),
+    }
 }
 
 /// Transition after the preconditions pass: acquires the run lock if one is required.
@@ -284,21 +297,14 @@ fn stopping(
     since_ns: u64,
     inputs: PhaseInputs<'_>,
 ) -> (RunPhase, RunAction) {
-    if let RunProgress::Finished(end) = inputs.progress {
-        return finish_attempt(end, lock, inputs.stop);
+    if let RunProgress::Finished(end) = &inputs.progress {
+        return finish_attempt(end.clone(), lock, &inputs);
     }
     let grace_ns = grace_ns(inputs.schedule, inputs.stop);
     let remaining_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
     if remaining_ns > 0 {
-        // No task can start now, and a handler that stops wakes the thread, so sleep until the
-        // grace period ends. Normally, also wake up when the lease expires. A lost lease is the
-        // exception: its remaining time is 0, so waiting for that time would be a busy loop.
-        let lease_ns =
-            if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_remaining_ns.max(1) };
-        return (
-            RunPhase::Stopping { lock, since_ns },
-            RunAction::Wait(remaining_ns.min(lease_ns)),
-        );
+        // No task can start now, and a handler that stops wakes the thread.
+        return (RunPhase::Stopping { lock, since_ns }, RunAction::Wait(remaining_ns));
     }
     let reason = inputs.stop.as_str();
     tracing::error!(
@@ -308,12 +314,10 @@ fn stopping(
         "a handler did not stop within the grace period; its token will be fenced"
     );
     let message = format!("did not stop within the grace period ({reason})");
-    let phase = match inputs.stop {
-        Stop::Lost => RunPhase::Abandoned,
-        _ => {
-            let end = RunOutcome { end: AttemptOutcome::Stuck, message };
-            RunPhase::Reporting { end }
-        }
+    let phase = if inputs.is_refused {
+        RunPhase::Finished
+    } else {
+        RunPhase::Reporting { end: RunOutcome { end: AttemptOutcome::Stuck, message } }
     };
     (phase, lock.map_or(RunAction::Continue, RunAction::AbandonLock))
 }
@@ -323,22 +327,22 @@ pub(super) fn grace_ns(schedule: &Schedule, stop: Stop) -> u64 {
     if stop == Stop::Closing { u64::MAX } else { u64::from(schedule.grace_ms) * NS_PER_MS }
 }
 
-/// Transition for a finished attempt. The run lock is released before the outcome is reported. A
-/// lost attempt only drops its lock guard, which releases the lock in the background.
+/// Transition for a finished attempt. The run lock is released before the outcome is reported. An
+/// attempt without an outcome only drops its lock guard, which releases the lock in the background.
 fn finish_attempt(
     end: RunOutcome,
     lock: Option<RunLockGuard>,
-    stop: Stop,
+    inputs: &PhaseInputs<'_>,
 ) -> (RunPhase, RunAction) {
     match lock {
         // The handler was told to fail. The ledger retries the run when the lease expires.
-        _ if stop == Stop::Lost && end.end == AttemptOutcome::Failed => {
+        _ if inputs.stop == Stop::Lost && end.end == AttemptOutcome::Failed => {
             (RunPhase::Finished, RunAction::Continue)
         }
-        Some(lock) if stop != Stop::Lost => {
-            (RunPhase::ReleasingLock { end }, RunAction::ReleaseLock(lock))
+        Some(lock) => {
+            (RunPhase::ReleasingLock { end, since_ns: inputs.now_ns }, RunAction::ReleaseLock(lock))
         }
-        _ => (RunPhase::Reporting { end }, RunAction::Continue),
+        None => (RunPhase::Reporting { end }, RunAction::Continue),
     }
 }
 
@@ -398,6 +402,7 @@ mod tests {
         schedule: Schedule,
         now_ns: u64,
         stop: Stop,
+        is_refused: bool,
         confirmed: bool,
         request: RequestState,
         has_unrecorded_task: bool,
@@ -418,6 +423,7 @@ mod tests {
                 schedule: Schedule { grace_ms: 2_000, ..Schedule::default() },
                 now_ns: 100 * S,
                 stop: Stop::No,
+                is_refused: false,
                 confirmed: true,
                 request: RequestState::Unsent,
                 has_unrecorded_task: false,
@@ -440,7 +446,9 @@ mod tests {
                 schedule: &self.schedule,
                 now_ns: self.now_ns,
                 stop: self.stop,
-                lease_remaining_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
+                is_refused: self.is_refused,
+                has_fresh_lease: true,
+                is_replaced: false,
                 confirmed: self.confirmed,
                 request: self.request,
                 has_unrecorded_task: self.has_unrecorded_task,
@@ -547,7 +555,7 @@ mod tests {
     #[test]
     fn attempt_rejected_by_ledger_never_starts() {
         let mut harness = PhaseHarness::from(RunPhase::Confirming);
-        (harness.confirmed, harness.stop) = (false, Stop::Lost);
+        (harness.confirmed, harness.stop, harness.is_refused) = (false, Stop::Lost, true);
         assert!(matches!(harness.poll(), RunAction::Discard));
     }
 
@@ -555,7 +563,7 @@ mod tests {
     fn lost_attempt_releases_its_lock() {
         let mut harness = PhaseHarness::from(RunPhase::AcquiringLock);
         harness.stop = Stop::Lost;
-        assert!(matches!(harness.poll(), RunAction::Wait(NS_PER_MS)));
+        assert!(matches!(harness.poll(), RunAction::Wait(u64::MAX)));
         let acquired = HostResult::LockAcquired(harness.lock());
         assert!(matches!(harness.deliver(acquired), RunAction::Continue));
         harness.step(None, finished(AttemptOutcome::Failed));
@@ -628,7 +636,7 @@ mod tests {
     #[test]
     fn lost_attempt_with_running_handler_does_not_spin() {
         let mut harness = PhaseHarness::from(RunPhase::Running { lock: None });
-        harness.stop = Stop::Lost;
+        (harness.stop, harness.is_refused) = (Stop::Lost, true);
         let unfinished = RunProgress::Unfinished { ready: Vec::new(), next_ns: 0 };
         assert!(matches!(harness.step(None, unfinished), RunAction::Wait(left) if left == 2 * S));
     }

@@ -1,19 +1,9 @@
 //! Executes the attempts assigned to this node: starts their handlers, enforces their time limits,
-//! renews their leases and reports their outcomes.
+//! renews their [leases](super::lease) and reports their outcomes.
 //!
-//! # Run leases
-//!
-//! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
-//! not know when the ledger granted the lease, and what it has read may be stale. The worker
-//! therefore sends a renewal, which gives the lease a known start time, and waits for the
-//! acknowledgement before running any host code. The worker then renews every TTL / 3, and soon
-//! after a renewal has failed.
-//!
-//! The worker measures the lease from the time it *sent* the last acknowledged renewal, and
-//! shortens the TTL by a margin for clock drift. The ledger measures the full TTL from that
-//! renewal's log entry. The entry is written after the renewal was sent, so the local lease expires
-//! first. Handlers then see `Stop::Lost`. If a handler keeps running, a fence can reject its
-//! writes, because its token is stale.
+//! Only the ledger ends an attempt. Whatever the handlers have been told, the worker renews until
+//! they have returned and the outcome is on its way, or until the ledger refuses. The run would
+//! otherwise start again beside a handler that is still running.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -52,6 +42,10 @@ struct TaskProgress {
 
 pub(super) struct AttemptState {
     attempt: Arc<RunAttempt>,
+    /// The session to which the attempt was assigned. The attempt can outlive it.
+    session: SessionId,
+    /// Set once the first renewal has been sent.
+    may_be_accepted: bool,
     phase: RunPhase,
     stages: Vec<TaskStage>,
     tasks: Vec<TaskProgress>,
@@ -75,11 +69,37 @@ impl AttemptState {
         &self.attempt
     }
 
+    pub(super) fn has_started(&self) -> bool {
+        self.attempt.has_started.load(SeqCst)
+    }
+
+    /// Returns whether the ledger would count the attempt as lost if it heard no more of it.
+    pub(super) fn owes_result(&self) -> bool {
+        self.may_be_accepted && !self.attempt.is_refused()
+    }
+
+    fn needs_renewals(&self) -> bool {
+        // A renewal behind the outcome would only be counted as a stale token.
+        let is_outcome_in_flight = matches!(self.phase, RunPhase::Reporting { .. })
+            && *lock(&self.attempt.request) == RequestState::InFlight;
+        self.attempt.is_confirmed() && !self.attempt.is_refused() && !is_outcome_in_flight
+    }
+
+    /// Renews the run lock, and loses the attempt if the lock is gone. Returns the time until the
+    /// next call is due, in ns.
+    fn maintain_lock(&mut self, now: Moment, manual: bool) -> u64 {
+        let Some(held) = self.phase.lock_mut() else { return u64::MAX };
+        held.renew_if_due(now.boottime_ns, manual).unwrap_or_else(|| {
+            self.attempt.lose();
+            u64::MAX
+        })
+    }
+
     /// Signals the attempt to stop if a time limit has expired, its window has closed, or a task
     /// has failed under `halt_on_failure`. Returns the time until the next check, in ns.
     fn check_limits(&self, now: Moment, wall_ms: i64) -> u64 {
         let (attempt, definition) = (&self.attempt, &self.attempt.schedule);
-        let mut next = attempt.remaining_ns(now);
+        let mut next = u64::MAX;
         if definition.max_runtime_ms != 0 {
             let bound = definition.max_runtime_ms.saturating_mul(NS_PER_MS);
             let remaining = bound.saturating_sub(attempt.elapsed_ns(now));
@@ -137,11 +157,11 @@ impl AttemptState {
 
     /// Returns the attempt's outcome once no task is running and none will start.
     fn outcome(&self, stop: Stop, ok: bool) -> RunOutcome {
+        let is_between_tasks = (self.tasks.iter().zip(&self.stages))
+            .all(|(task, stage)| task.tries == 0 || *stage == TaskStage::Finished(true));
         let end = match stop {
             _ if ok => AttemptOutcome::Succeeded,
-            Stop::Closing | Stop::Lost if self.tasks.iter().all(|task| task.tries == 0) => {
-                return hand_back(stop);
-            }
+            Stop::Closing | Stop::Lost if is_between_tasks => return hand_back(stop),
             Stop::Closing => AttemptOutcome::Interrupted,
             Stop::Cancelled => AttemptOutcome::Cancelled,
             Stop::TimedOut => AttemptOutcome::TimedOut,
@@ -175,33 +195,38 @@ impl OrchestratorCore {
             next = next.min(self.send_task_results(key, now));
             next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
         }
+        if let Some((_, adopted)) = *lock(&self.session.state.adopted) {
+            lock(&self.declarations).forget_up_to(adopted);
+        }
         next.min(self.maintain_run_locks(now))
     }
 
-    /// Renews the run locks, stops the attempts that have lost theirs, and repeats the releases
-    /// that have failed. Returns the time until the next call is due, in ns.
+    /// Renews the run locks, and repeats the releases that have failed. Returns the time until the
+    /// next call is due, in ns.
     fn maintain_run_locks(&self, now: Moment) -> u64 {
         let locks = lock(&self.locks).clone();
         let mut next = locks.map_or(u64::MAX, |l| l.retry_releases(now.boottime_ns, self.manual));
         for running in lock(&self.runs).values_mut() {
-            let Some(held) = running.phase.lock_mut() else { continue };
-            match held.renew_if_due(now.boottime_ns, self.manual) {
-                Some(due_ns) => next = next.min(due_ns),
-                None => running.attempt.signal_stop(Stop::Lost),
-            }
+            next = next.min(running.maintain_lock(now, self.manual));
         }
         next
     }
 
-    /// Reconciles local attempts with the ledger: adopts new assignments, and stops attempts that
-    /// were cancelled or lost.
-    pub(super) fn reconcile_runs(&self, assigned: &[AssignedAttempt], new_runs: Vec<Run>) {
+    /// Reconciles the attempts of a session with the ledger: adopts new assignments, and stops
+    /// attempts that were cancelled or ended. Those of an earlier session learn that from their
+    /// renewals.
+    pub(super) fn reconcile_runs(
+        &self,
+        session: SessionId,
+        assigned: &[AssignedAttempt],
+        new_runs: Vec<Run>,
+    ) {
         let mut runs = lock(&self.runs);
         for run in new_runs {
             let Some(token) = run.token else { continue };
-            runs.insert((run.id, token.0), Self::adopt(run, token));
+            runs.insert((run.id, token.0), Self::adopt(session, run, token));
         }
-        for AttemptState { attempt, phase, .. } in runs.values() {
+        for AttemptState { attempt, phase, .. } in runs.values().filter(|r| r.session == session) {
             match assigned.binary_search_by_key(&attempt.token, |listed| listed.token) {
                 Ok(at) => {
                     if assigned[at].is_cancelling {
@@ -210,12 +235,12 @@ impl OrchestratorCore {
                     *lock(&attempt.throttles) = assigned[at].throttles.clone().map(Arc::from);
                 }
                 Err(_) if phase.is_finished() => {}
-                Err(_) => attempt.signal_stop(Stop::Lost),
+                Err(_) => attempt.note_refusal(),
             }
         }
     }
 
-    fn adopt(assigned: Run, token: Token) -> AttemptState {
+    fn adopt(session: SessionId, assigned: Run, token: Token) -> AttemptState {
         let stage = |record: &TaskRecord| {
             if record.ended == Some(true) { TaskStage::Finished(true) } else { TaskStage::Waiting }
         };
@@ -234,6 +259,8 @@ impl OrchestratorCore {
         );
         AttemptState {
             attempt: Arc::new(attempt),
+            session,
+            may_be_accepted: false,
             phase: RunPhase::Confirming,
             stages,
             tasks,
@@ -304,7 +331,7 @@ impl OrchestratorCore {
             self.submit_with_callback(SessionId(0), op, move |core, response| {
                 if let Some(running) = lock(&core.runs).get_mut(&key) {
                     running.tasks[task].result_request = response.err().and_then(|error| {
-                        core.retry_result(&running.attempt, "record a task's result", &error)
+                        core.retry(&running.attempt, "record a task's result", &error)
                     });
                 }
                 core.wake.raise();
@@ -322,7 +349,6 @@ impl OrchestratorCore {
         now: Moment,
     ) -> u64 {
         while let Some((attempt, action)) = self.next_action(key, result.take(), now) {
-            let lease_remaining_ns = attempt.remaining_ns(now).max(1);
             match action {
                 RunAction::Continue => {}
                 RunAction::Wait(next_ns) => return next_ns,
@@ -336,11 +362,11 @@ impl OrchestratorCore {
                 }
                 RunAction::CheckPreconditions => {
                     self.check_preconditions(key, &attempt.schedule, &attempt.target);
-                    return CALLBACK_TIMEOUT_NS.min(lease_remaining_ns);
+                    return CALLBACK_TIMEOUT_NS;
                 }
                 RunAction::AcquireLock(locks) => {
                     self.acquire_lock(key, locks, &attempt);
-                    return lease_remaining_ns;
+                    return u64::MAX;
                 }
                 RunAction::ReleaseLock(held) => {
                     self.release_lock(key, held);
@@ -383,21 +409,27 @@ impl OrchestratorCore {
             attempt.signal_stop(Stop::Closing);
         }
         let confirmed = attempt.is_confirmed();
-        if confirmed && attempt.remaining_ns(now) == 0 {
-            attempt.signal_stop(Stop::Lost);
+        // The next attempt checks the preconditions again.
+        if confirmed && !attempt.has_started.load(SeqCst) && attempt.lease.has_lapsed(now) {
+            attempt.lose();
         }
+        running.maintain_lock(now, self.manual);
         let limit_ns = if running.phase.runs_tasks() {
             running.check_limits(now, self.cluster_time_ms())
         } else {
             u64::MAX
         };
-        let stop = attempt.stop();
+        // In this order, because a refusal is noted after its loss.
+        let (is_refused, stop) = (attempt.is_refused(), attempt.stop());
         let inputs = PhaseInputs {
             run: attempt.run,
             schedule: &attempt.schedule,
             now_ns: now.boottime_ns,
             stop,
-            lease_remaining_ns: attempt.remaining_ns(now),
+            is_refused,
+            has_fresh_lease: attempt.lease.is_fresh(now),
+            is_replaced: !confirmed
+                && lock(&self.declarations).replaces(&attempt.schedule, attempt.token),
             confirmed,
             request: *lock(&attempt.request),
             has_unrecorded_task: running.tasks.iter().any(|task| task.result_request.is_some()),
@@ -408,6 +440,7 @@ impl OrchestratorCore {
         };
         let (phase, action) = std::mem::take(&mut running.phase).next(inputs);
         running.phase = phase;
+        running.may_be_accepted |= matches!(action, RunAction::Confirm);
         if let RunAction::StartTasks { tasks, .. } = &action {
             // Mark the tasks as running under the mutex, so that no other thread starts them too.
             tasks.iter().for_each(|task| running.begin_try(*task, now));
@@ -428,49 +461,38 @@ impl OrchestratorCore {
         *lock(&attempt.request) = RequestState::InFlight;
         let attempt = attempt.clone();
         self.submit_with_callback(SessionId(0), attempt.renewal(), move |core, response| {
+            // A step that sees the new state of the request alone would send it again.
+            let runs = lock(&core.runs);
+            let mut request = RequestState::Unsent;
             match response {
-                Ok(OrchOutcome::Renewed { .. }) => {
-                    // A step that sees the new state before the confirmation would send it again.
-                    let _runs = lock(&core.runs);
-                    attempt.confirm(now);
-                    *lock(&attempt.request) = RequestState::Unsent;
-                }
-                Ok(_) => {
-                    let _runs = lock(&core.runs);
-                    attempt.signal_stop(Stop::Lost);
-                    *lock(&attempt.request) = RequestState::Unsent;
-                }
+                Ok(OrchOutcome::Renewed { .. }) => attempt.confirm(now, core.clock()),
+                Ok(_) => attempt.note_refusal(),
                 Err(error) => {
-                    let retry_ns = core.retry_time(&attempt, "confirm the run's lease", &error);
-                    *lock(&attempt.request) = RequestState::Failed { retry_ns };
+                    let retry = core.retry(&attempt, "confirm the run's lease", &error);
+                    request = retry.unwrap_or(request);
                 }
             }
+            *lock(&attempt.request) = request;
+            drop(runs);
             core.wake.raise();
         });
     }
 
-    /// Returns when to repeat a request that has failed, in BOOTTIME ns. An outage is logged once
-    /// for each attempt.
-    fn retry_time(&self, attempt: &RunAttempt, action: &str, error: &Error) -> u64 {
+    /// Returns the state of a request that has failed, or `None` to give it up. The ledger clock
+    /// runs while the ACL refuses this node, so a lease that has lapsed then ends there too. An
+    /// outage is logged once for each attempt.
+    fn retry(&self, attempt: &RunAttempt, action: &str, error: &Error) -> Option<RequestState> {
+        let now = self.now();
+        if error.status() == Status::Forbidden
+            && (!attempt.is_confirmed() || attempt.lease.has_lapsed(now))
+        {
+            attempt.note_refusal();
+            return None;
+        }
         if !attempt.is_failing.swap(true, SeqCst) {
             tracing::warn!(run = attempt.run, %error, "cannot {action}; retrying");
         }
-        self.now().boottime_ns + RETRY_NS
-    }
-
-    /// Returns the state of a result that could not be recorded, or `None` to give it up. The
-    /// ledger clock runs while the ACL refuses this node, so the lease then ends there too.
-    fn retry_result(
-        &self,
-        attempt: &RunAttempt,
-        action: &str,
-        error: &Error,
-    ) -> Option<RequestState> {
-        let has_lease = attempt.is_confirmed() && attempt.stop() != Stop::Lost;
-        if error.status() == Status::Forbidden && !has_lease {
-            return None;
-        }
-        Some(RequestState::Failed { retry_ns: self.retry_time(attempt, action, error) })
+        Some(RequestState::Failed { retry_ns: now.boottime_ns + RETRY_NS })
     }
 
     /// Called before a handler starts.
@@ -574,7 +596,7 @@ impl OrchestratorCore {
             // Any answer ends the attempt: the outcome was recorded, or the token is stale.
             let retry = response
                 .err()
-                .and_then(|error| core.retry_result(&attempt, "record the run's outcome", &error));
+                .and_then(|error| core.retry(&attempt, "record the run's outcome", &error));
             match retry {
                 Some(state) => *lock(&attempt.request) = state,
                 None => drop(lock(&core.runs).remove(&(attempt.run, attempt.token.0))),
@@ -589,17 +611,11 @@ impl OrchestratorCore {
         let now = self.now();
         let attempts: Vec<Arc<RunAttempt>> = lock(&self.runs)
             .values()
-            .filter(|r| r.attempt.is_confirmed() && !r.phase.is_finished())
-            .filter(|r| r.attempt.stop() != Stop::Lost)
+            .filter(|r| r.needs_renewals())
             .map(|r| r.attempt.clone())
             .collect();
         let mut next = u64::MAX;
         for attempt in attempts {
-            if attempt.remaining_ns(now) == 0 {
-                attempt.signal_stop(Stop::Lost);
-                self.wake.raise();
-                continue;
-            }
             if attempt.renewal_due_ns.load(SeqCst) <= now.boottime_ns {
                 self.renew(&attempt, now);
             }
@@ -614,24 +630,29 @@ impl OrchestratorCore {
         attempt.note_renewal_sent(now);
         let attempt = attempt.clone();
         self.submit_with_callback(SessionId(0), attempt.renewal(), move |core, response| {
+            let was_fresh = attempt.lease.is_fresh(core.now());
             match response {
                 Ok(OrchOutcome::Renewed { cancel, .. }) => {
-                    // `now` precedes the send, so a slow response cannot overextend the lease.
-                    attempt.renewed(now);
+                    attempt.renewed(now, core.clock());
                     if cancel {
                         attempt.signal_stop(Stop::Cancelled);
+                    }
+                    // A task may be waiting for this acknowledgement.
+                    if cancel || !was_fresh {
                         core.wake.raise();
                     }
                 }
                 Ok(_) => {
-                    attempt.signal_stop(Stop::Lost);
+                    attempt.note_refusal();
                     core.wake.raise();
                 }
-                Err(error) => {
-                    let retry_ns = core.retry_time(&attempt, "renew the run's lease", &error);
-                    attempt.renewal_due_ns.fetch_min(retry_ns, SeqCst);
-                    core.renewals.raise();
-                }
+                Err(error) => match core.retry(&attempt, "renew the run's lease", &error) {
+                    Some(RequestState::Failed { retry_ns }) => {
+                        attempt.renewal_due_ns.fetch_min(retry_ns, SeqCst);
+                        core.renewals.raise();
+                    }
+                    _ => core.wake.raise(),
+                },
             }
         });
     }

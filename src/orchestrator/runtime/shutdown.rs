@@ -1,11 +1,13 @@
 //! The two ways in which a node stops running jobs. A drain lets its handlers run to their end, and
-//! a close signals them to stop. Both keep the runs' leases while they wait.
+//! a close signals them to stop. Both keep the runs' leases while they wait. Only a drain waits for
+//! a cluster that is gone, and only if it owes a result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use super::runner::AttemptState;
 use super::{Orchestrator, OrchestratorCore, runner};
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
@@ -22,43 +24,46 @@ impl OrchestratorCore {
     /// Waits for the jobs of a draining node, and describes those that remain.
     pub(super) fn drain(&self, deadline: &Deadline) -> Vec<String> {
         if self.is_closed() {
-            return self.unfinished_runs();
+            return self.unfinished_runs(AttemptState::has_started);
         }
         self.wake.raise();
         // Until then, the driver assigns runs that would have to time out if the node stopped.
-        let gets_no_runs = || {
+        let may_get_runs = || {
             let session = self.session.id();
-            !lock(&self.registration).may_get_runs(session)
+            lock(&self.registration).may_get_runs(session)
         };
-        let is_undone = || !self.host.is_leaving_service();
-        self.session.context.wait_for_cluster(deadline, || gets_no_runs() || is_undone());
-        self.wait_for_runs(deadline, is_undone);
-        self.unfinished_runs()
+        // Only a node that owes nothing may give up on a cluster that is gone.
+        let owes_result = || lock(&self.runs).values().any(AttemptState::owes_result);
+        self.wait_while(deadline, || {
+            self.host.is_leaving_service() && (self.has_work(may_get_runs()) || owes_result())
+        });
+        self.unfinished_runs(AttemptState::owes_result)
     }
 
-    /// Waits until all handlers have returned, and the ledger has their results. Calls `gives_up`
-    /// once per poll.
-    fn wait_for_runs(&self, deadline: &Deadline, gives_up: impl Fn() -> bool) {
-        let context = &self.session.context;
-        while !gives_up() && context.check().is_ok() {
-            let has_handlers = !lock(&self.running_handlers).is_empty();
-            let has_attempts = !lock(&self.runs).is_empty();
-            let is_waiting = has_handlers || (has_attempts && !context.is_cluster_gone());
-            if !is_waiting || deadline.remaining().is_zero() || is_interrupted() {
-                return;
-            }
+    /// Returns whether a handler is running, or a cluster that answers has yet to hear of an
+    /// attempt. `expects_runs` counts as such an attempt.
+    fn has_work(&self, expects_runs: bool) -> bool {
+        let has_handlers = !lock(&self.running_handlers).is_empty();
+        let has_attempts = expects_runs || !lock(&self.runs).is_empty();
+        has_handlers || (has_attempts && !self.session.context.is_cluster_gone())
+    }
+
+    fn wait_while(&self, deadline: &Deadline, must_wait: impl Fn() -> bool) {
+        while self.session.context.check().is_ok()
+            && must_wait()
+            && !deadline.remaining().is_zero()
+            && !is_interrupted()
+        {
             thread::sleep(POLL_INTERVAL.min(deadline.remaining()));
         }
     }
 
-    /// Describes each run that would be lost if the process stopped now.
-    fn unfinished_runs(&self) -> Vec<String> {
+    /// Describes each run with a handler that has not returned, or with an attempt that `counts`.
+    fn unfinished_runs(&self, counts: fn(&AttemptState) -> bool) -> Vec<String> {
         let mut runs = BTreeMap::new();
-        for state in lock(&self.runs).values() {
+        for state in lock(&self.runs).values().filter(|state| counts(state)) {
             let attempt = state.attempt();
-            if attempt.has_started.load(SeqCst) {
-                runs.insert(attempt.run, (attempt.schedule.id.clone(), "has no recorded result"));
-            }
+            runs.insert(attempt.run, (attempt.schedule.id.clone(), "has no recorded result"));
         }
         for ((run, ..), schedule) in lock(&self.running_handlers).iter() {
             runs.insert(*run, (schedule.clone(), "is still running"));
@@ -111,11 +116,11 @@ impl Orchestrator {
         core.stop_all(timeout);
         core.leave(&deadline);
         core.wake.raise();
-        core.wait_for_runs(&deadline, || {
+        core.wait_while(&deadline, || {
             if core.manual {
                 self.step();
             }
-            false
+            core.has_work(false)
         });
         core.wake.stop();
         core.renewals.stop();
@@ -126,7 +131,7 @@ impl Orchestrator {
                 let _ = thread.join();
             }
         }
-        let unfinished = core.unfinished_runs();
+        let unfinished = core.unfinished_runs(AttemptState::has_started);
         core.release_session();
         let private_node = self.0.private_node.as_ref();
         let closed = private_node.map_or(Ok(()), |node| node.close(deadline.remaining()));

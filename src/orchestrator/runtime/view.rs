@@ -29,9 +29,7 @@ impl OrchestratorCore {
     pub(super) fn follow_ledger(self: &Arc<Self>) -> u64 {
         let session = self.session.id();
         let mut current = lock(&self.view);
-        if current.take_if(|view| view.session != session).is_some() {
-            self.reconcile_runs(&[], Vec::new());
-        }
+        current.take_if(|view| view.session != session);
         if session == SessionId::default() {
             return u64::MAX;
         }
@@ -70,7 +68,7 @@ impl OrchestratorCore {
             if read.attempts.last().is_some_and(|attempt| Some(attempt.token) > adopted) {
                 view.query.invalidate();
             }
-            self.reconcile_runs(&read.attempts, read.new_runs);
+            self.reconcile_runs(session, &read.attempts, read.new_runs);
         }
     }
 }
