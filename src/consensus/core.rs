@@ -30,7 +30,7 @@ use super::members::seeds::WaitingReason;
 use super::options::ConsensusOptions;
 use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
 use super::proposals::commit_demand::CommitDemand;
-use super::proposals::early_releases::EarlyReleases;
+use super::proposals::early_releases::{EarlyReleases, ReleaseOrigin};
 use super::proposals::queue::ProposalQueue;
 use super::proposals::stamper::Stamper;
 use super::runtime::now;
@@ -270,8 +270,14 @@ impl MemberCore {
     ///
     /// On the leader, a release that frees its lock is acknowledged as soon as no later operation
     /// can overtake it. The caller must retry the release if it is lost.
-    pub fn submit_early(&self, from: &Submitter, request: Request, done: OutcomeCallback) {
-        if self.order_release(from, &request) {
+    pub fn submit_early(
+        &self,
+        from: &Submitter,
+        origin: ReleaseOrigin,
+        request: Request,
+        done: OutcomeCallback,
+    ) {
+        if self.order_release(from, origin, &request) {
             done(Ok(Outcome::Released));
         } else {
             self.queue.submit(from, request, done);
@@ -280,7 +286,7 @@ impl MemberCore {
 
     /// Queues a release that qualifies for early acknowledgement. Returns false for any other
     /// request.
-    fn order_release(&self, from: &Submitter, request: &Request) -> bool {
+    fn order_release(&self, from: &Submitter, origin: ReleaseOrigin, request: &Request) -> bool {
         let Op::Release { key, token } = &request.op else { return false };
         if !self.is_leader_with_quorum() {
             return false;
@@ -300,7 +306,21 @@ impl MemberCore {
         }
         let from = Submitter { forwarding: Forwarding::Plain, ..from.clone() };
         let done = Box::new(move |_| drop(release));
-        self.queue.submit_ordered(&from, request, &|request| ledger.cost(request), done)
+        // The entries of an earlier leader may have waiters that the queue does not know.
+        let is_own = |at| self.role() == RaftRole::Leader { term: at };
+        let may_hold = origin == ReleaseOrigin::Connection
+            && !ledger.has_waiters(key)
+            && live.state.applied.is_some_and(|applied| is_own(applied.term));
+        self.queue.submit_ordered(&from, request, &|request| ledger.cost(request), may_hold, done)
+    }
+
+    /// Lets the releases that have been acknowledged so far commit, before this member gives up its
+    /// leadership. Waits for at most one election timeout, because their sessions repeat them.
+    pub async fn commit_releases(&self) {
+        let releases = self.early_releases.pending();
+        self.queue.end_hold();
+        let applied = self.early_releases.wait_for(&releases);
+        _ = tokio::time::timeout(self.options.timing.election_max, applied).await;
     }
 
     /// On the leader: records that a heartbeat was sent, and returns when the next one is due.

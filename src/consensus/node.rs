@@ -25,6 +25,7 @@ use super::members::{addresses, discovery, health, limits, seeds};
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
 use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
+use super::proposals::early_releases::ReleaseOrigin;
 use super::proposals::stamper::Stamper;
 use super::runtime::{now, spawn, spawn_on};
 use super::state_machine::{
@@ -404,6 +405,7 @@ impl Consensus {
                         let timekeeping = TimingCriticalGuard::enter();
                         drop(stopped.await);
                         drop(timekeeping);
+                        running.core.commit_releases().await;
                         running.stop(&Code::Closed.into()).await;
                     }
                 }
@@ -453,7 +455,8 @@ impl Consensus {
     /// The release is lost if the leader fails before a quorum has persisted it. The caller must
     /// therefore check later that the lock was freed, and otherwise release it again.
     pub fn submit_early(&self, request: Request, done: OutcomeCallback) {
-        self.core.submit_early(&self.core.submitter(Forwarding::EarlyRelease), request, done);
+        let from = self.core.submitter(Forwarding::EarlyRelease);
+        self.core.submit_early(&from, ReleaseOrigin::Local, request, done);
     }
 
     /// Runs `body` on the consensus thread after `delay`, unless the member closes first.
@@ -683,7 +686,7 @@ impl ConsensusHandle {
             Ok(core) => {
                 let timeout = limit.min(core.options.timeout);
                 let from = Submitter { client, timeout, forwarding: Forwarding::EarlyRelease };
-                core.submit_early(&from, request, done)
+                core.submit_early(&from, ReleaseOrigin::Connection, request, done)
             }
             Err(error) => done(Err(error)),
         }

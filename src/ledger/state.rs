@@ -470,6 +470,11 @@ impl Ledger {
         self.locks.grant_status(&self.sessions, &grant).is_some()
     }
 
+    /// Returns whether any request is queued for a lock, even one that has expired.
+    pub fn has_waiters(&self, key: &Key) -> bool {
+        self.locks.queue_length(key) > 0
+    }
+
     /// Returns whether the request repeats an earlier request. The ledger does not apply such a
     /// retry.
     pub(crate) fn is_retry(&self, request: &Request) -> bool {

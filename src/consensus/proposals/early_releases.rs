@@ -13,6 +13,8 @@
 //! - A linearizable read waits for the releases that were pending when it started, so it observes
 //!   every acknowledged release that was not lost. See
 //!   [`crate::consensus::transport::serve::read_index`].
+//! - A release that has arrived over a connection may be held for up to 2 ms; see [`super::queue`].
+//!   A read, a transfer of leadership and a stop end the hold.
 //! - Only the first release of a grant is acknowledged early. A duplicate goes through the log.
 
 use std::collections::BTreeSet;
@@ -22,6 +24,15 @@ use tokio::sync::Notify;
 
 use crate::base::Token;
 use crate::base::sync::lock;
+
+/// Where a release comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReleaseOrigin {
+    /// This process, which may exit right after the acknowledgement. The release is never held.
+    Local,
+    /// A client, or another member.
+    Connection,
+}
 
 /// Fencing tokens of the releases that are acknowledged but neither applied nor lost yet.
 #[derive(Default)]

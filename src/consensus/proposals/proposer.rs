@@ -108,6 +108,7 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
         }
         let next_deadline = core.queue.expire_overdue();
         let (role, backoff_end) = (core.role(), core.queue.backoff_end());
+        let hold_end = core.queue.hold_end();
         let mut wake = next_deadline.unwrap_or_else(|| now() + Duration::from_secs(3600));
         match role {
             RaftRole::Leader { .. } if !core.is_bootstrapped() => {
@@ -124,6 +125,10 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
                     }
                     None => wake = wake.min(now() + REPLAY_POLL_INTERVAL),
                 }
+            }
+            // Not even a tick may overtake a held release, because it could expire the grant.
+            RaftRole::Leader { .. } if hold_end.is_some() => {
+                wake = hold_end.map_or(wake, |end| wake.min(end))
             }
             RaftRole::Leader { term } => {
                 if let Some(until) = renewals.hold_until(&core) {

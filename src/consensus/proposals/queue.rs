@@ -18,6 +18,9 @@
 //! costly operations in flight have a limit each, so neither kind starves the other. A client's
 //! operations keep their order, except for the renewals.
 //!
+//! A client that has released a lock usually sends another operation soon. If nobody waits for the
+//! lock, the release is therefore *held* for a moment, so that both share an entry and its syncs.
+//!
 //! The leader answers a forwarded batch as a whole. A follower therefore forwards the operations of
 //! each client separately, and the renewals apart from the rest.
 
@@ -52,6 +55,8 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// Backoff before requeued operations are proposed again. A leader without a quorum rejects
 /// proposals immediately, so the proposer would otherwise spin.
 const RETRY_BACKOFF: Duration = Duration::from_millis(3);
+/// How long a release is held. The timer may add a millisecond.
+const RELEASE_HOLD: Duration = Duration::from_millis(1);
 /// A full queue still accepts a client that has less than one part in this many of its limits.
 const SMALL_SHARE: usize = 64;
 
@@ -112,6 +117,8 @@ struct ProposalQueueState {
     backlogs: Backlogs,
     /// Whether the proposer has left operations in the queue when it last took some.
     is_congested: bool,
+    /// Set while the ordered operations are all held releases: when their hold ends.
+    hold_end: Option<Instant>,
     in_flight: BTreeMap<u64, OperationBatch>,
     last_batch_id: u64,
     /// End of the retry backoff. Nothing is dequeued before this time.
@@ -179,7 +186,18 @@ impl ProposalQueueState {
     /// Returns the ordered operations to their backlogs, because this member cannot propose them
     /// now. A release that was acknowledged early then counts as lost.
     fn abandon_order(&mut self) {
+        self.hold_end = None;
         self.ordered.drain(..).for_each(|proposal| self.backlogs.insert(proposal));
+    }
+
+    /// Returns whether a request in flight may wait for the lock that `release` frees.
+    fn has_waiter_in_flight(&self, release: &Request) -> bool {
+        let Op::Release { key: released, .. } = &release.op else { return false };
+        self.in_flight.values().flat_map(|batch| &batch.requests).any(|request| match &request.op {
+            Op::Acquire { key, wait_ms: Some(_), .. } => key == released,
+            Op::AcquireAll { keys, wait_ms: Some(_), .. } => keys.contains(released),
+            _ => false,
+        })
     }
 
     /// Returns the cost of a client's oldest operation.
@@ -317,11 +335,14 @@ impl ProposalQueue {
     /// The release and its client's backlog then precede the other clients' backlogs. That is
     /// allowed only if those operations are few and cheap, and nobody is waiting for a turn.
     /// Otherwise the method returns false, and drops `done` without calling it.
+    ///
+    /// With `may_hold`, the release is held, unless a request in flight may wait for its lock.
     pub fn submit_ordered(
         &self,
         from: &Submitter,
         request: &Request,
         estimate: Estimate<'_>,
+        may_hold: bool,
         done: OutcomeCallback,
     ) -> bool {
         let (request, bytes) = (request.clone(), request.encoded_len());
@@ -337,16 +358,34 @@ impl ProposalQueue {
             return false;
         }
         inner.submitted += 1;
-        let is_first = inner.ordered.is_empty();
+        let (is_first, previous_end) = (inner.ordered.is_empty(), inner.hold_end);
+        let is_held =
+            may_hold && inner.backlogs.is_empty() && !inner.has_waiter_in_flight(&proposal.request);
+        let end = if is_first { Some(now() + RELEASE_HOLD) } else { previous_end };
+        inner.hold_end = end.filter(|_| is_held);
+        let is_news = is_first || inner.hold_end != previous_end;
         while let Some(earlier) = inner.backlogs.pop(&from.client) {
             inner.ordered.push_back(earlier);
         }
         inner.ordered.push_back(proposal);
         drop(inner);
-        if is_first {
+        if is_news {
             self.wakeup.notify_one();
         }
         true
+    }
+
+    /// If only held releases are queued, returns until when they wait for another operation.
+    pub fn hold_end(&self) -> Option<Instant> {
+        let inner = self.lock();
+        inner.hold_end.filter(|end| inner.size().ops == inner.ordered.len() && *end > now())
+    }
+
+    /// Lets the held releases be proposed now.
+    pub fn end_hold(&self) {
+        if self.lock().hold_end.take().is_some() {
+            self.wakeup.notify_one();
+        }
     }
 
     /// Returns the end of the retry backoff, if it is still in the future.
@@ -395,6 +434,7 @@ impl ProposalQueue {
         let cheap: Duration = inner.in_flight.values().map(|batch| batch.cheap).sum();
         let costly: Duration = inner.in_flight.values().map(|batch| batch.costly).sum();
         let mut batch = OperationBatch::new();
+        inner.hold_end = None;
         inner.take_renewals(&mut batch);
         inner.take_ordered(&mut batch, estimate);
         if inner.ordered.is_empty() {

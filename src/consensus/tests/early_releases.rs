@@ -5,10 +5,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::super::MessageLane;
-use super::rig::{ClusterRig, key};
+use super::rig::{ClusterRig, acquire, key};
 use crate::base::{Key, Result, SessionId, Status, Token};
+use crate::consensus::members::admin;
 use crate::consensus::proposals::batch::Forwarding;
+use crate::consensus::proposals::early_releases::ReleaseOrigin;
 use crate::ledger::{Op, Outcome, Request};
+use crate::net::AdminCommand;
 
 /// Submits a release that may be acknowledged early, and returns its result.
 async fn release_early(
@@ -22,7 +25,12 @@ async fn release_early(
     let core = rig.core(i);
     let request = Request { session, seq: 0, op: Op::Release { key: name, token } };
     let done = Box::new(move |r| drop(tx.send(r)));
-    core.submit_early(&core.submitter(Forwarding::EarlyRelease), request, done);
+    core.submit_early(
+        &core.submitter(Forwarding::EarlyRelease),
+        ReleaseOrigin::Connection,
+        request,
+        done,
+    );
     rx.await.unwrap()
 }
 
@@ -117,5 +125,83 @@ async fn read_waits_for_an_unlogged_early_release() {
         };
         let (holder, ()) = tokio::join!(rig.holder(reader, "k"), heal);
         assert_eq!(holder.unwrap(), None, "read on {reader}");
+    }
+}
+
+fn log_end(rig: &ClusterRig, i: usize) -> u64 {
+    rig.core(i).shared.log.ends().0.unwrap().index
+}
+
+/// Lets every task run, but no timer fire.
+async fn run_ready_tasks() {
+    for _ in 0..200 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_shares_the_entry_of_the_next_operation() {
+    let rig = ClusterRig::start(3, 12).await;
+    let leader = rig.leader().await;
+    let session = rig.open_session(leader, 60_000).await;
+    let mut token = rig.acquire(leader, session, "k").await.unwrap();
+    let first = log_end(&rig, leader);
+    for _ in 0..10 {
+        release_early(&rig, leader, session, key("k"), token).await.unwrap();
+        run_ready_tasks().await;
+        token = rig.acquire(leader, session, "k").await.unwrap();
+    }
+    assert_eq!(log_end(&rig, leader) - first, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_is_held_only_while_nothing_waits_for_it() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Case {
+        Nothing,
+        Local,
+        Waiter,
+        UnappliedWaiter,
+        Renewal,
+        Read,
+        Transfer,
+    }
+    use Case::*;
+    for case in [Nothing, Local, Waiter, UnappliedWaiter, Renewal, Read, Transfer] {
+        let rig = ClusterRig::start(3, 13).await;
+        let leader = rig.leader().await;
+        let core = rig.core(leader);
+        let session = rig.open_session(leader, 60_000).await;
+        let other = rig.open_session(leader, 60_000).await;
+        let token = rig.acquire(leader, session, "k").await.unwrap();
+        rig.net.slow_down(Duration::from_millis(5));
+        if matches!(case, Waiter | UnappliedWaiter) {
+            let queued = rig.submit(leader, other, 1, acquire("k", Some(60_000), 1));
+            run_ready_tasks().await;
+            if case == Waiter {
+                queued.await.unwrap().unwrap();
+            }
+        }
+        let (before, start) = (log_end(&rig, leader), Instant::now());
+        let origin = if case == Local { ReleaseOrigin::Local } else { ReleaseOrigin::Connection };
+        let release = Request { session, seq: 0, op: Op::Release { key: key("k"), token } };
+        let from = core.submitter(Forwarding::EarlyRelease);
+        core.submit_early(&from, origin, release, Box::new(drop));
+        let disturb = async {
+            match case {
+                Renewal => drop(rig.execute(leader, other, Op::RenewSession).await),
+                Read => drop(rig.holder(leader, "k").await),
+                Transfer => drop(admin(core.clone(), AdminCommand::TransferLeader(None)).await),
+                Nothing | Local | Waiter | UnappliedWaiter => {}
+            }
+        };
+        let observe = async {
+            run_ready_tasks().await;
+            assert_eq!(start.elapsed(), Duration::ZERO);
+            assert_eq!(log_end(&rig, leader) == before, case == Nothing, "{case:?}");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            assert!(log_end(&rig, leader) > before, "{case:?}");
+        };
+        tokio::join!(disturb, observe);
     }
 }

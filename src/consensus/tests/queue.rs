@@ -63,7 +63,8 @@ impl Queue {
     }
 
     fn submit_ordered(&self, client: &str, seq: u64) -> bool {
-        self.0.submit_ordered(&from(client, LONG), &request(seq, CHEAP), &estimate, Box::new(drop))
+        let (from, request) = (from(client, LONG), request(seq, CHEAP));
+        self.0.submit_ordered(&from, &request, &estimate, false, Box::new(drop))
     }
 
     fn take(&self) -> OperationBatch {

@@ -25,6 +25,7 @@ use crate::consensus::members;
 use crate::consensus::members::roster::NodeRejection;
 use crate::consensus::members::{admission, discovery, health, levels};
 use crate::consensus::proposals::batch::{Forwarding, Submitter};
+use crate::consensus::proposals::early_releases::ReleaseOrigin;
 use crate::consensus::proposals::proposer::has_foreground_op;
 use crate::consensus::types::{RaftEntryId, Vote};
 use crate::ledger::Request;
@@ -346,7 +347,7 @@ async fn operations(
             let (tx, rx) = oneshot::channel();
             let callback = Box::new(move |result| drop(tx.send(result)));
             if early.get(i).copied().unwrap_or(false) {
-                core.submit_early(from, request, callback);
+                core.submit_early(from, ReleaseOrigin::Connection, request, callback);
             } else {
                 core.queue.submit(from, request, callback);
             }
@@ -374,6 +375,7 @@ pub(crate) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         return Err(unavailable("the leader has lost its quorum"));
     }
     let releases = core.early_releases.pending();
+    core.queue.end_hold();
     let (last, _) = core.shared.log.ends();
     let (at, _) = core
         .raft()?
