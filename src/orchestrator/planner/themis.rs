@@ -18,6 +18,7 @@ const MINUTES: u16 = 60;
 /// Prefix of the attributes that store ThemisDB-specific fields.
 const PREFIX: &str = "themis.";
 const CHANGE_LIMIT: &str = "max_schedule_changes_per_interval";
+const NATIVE_REMEDY: &str = "change the schedule in Tenure's own format";
 
 /// A schedule in ThemisDB's format.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -262,14 +263,19 @@ pub fn parse_replacement(old: &Schedule, new: &JsonObject) -> Result<Schedule> {
     ThemisSchedule { id: old.id.clone(), created_by, ..json::from_object(new)? }.import()
 }
 
-/// Applies a partial update. Fields missing from `patch` keep their values.
+/// Applies a partial update. Fields missing from `patch` keep their values, as do those that
+/// ThemisDB's format lacks.
 ///
 /// # Errors
-/// As [`from_json`]; `id` cannot be changed.
+/// As [`from_json`]. `id` cannot be changed, nor can a field whose value that format cannot express.
 pub fn apply_patch(schedule: &Schedule, patch: JsonObject) -> Result<Schedule> {
     if patch.get("id").is_some_and(|id| *id != schedule.id) {
         return Err(Error::invalid("id", "cannot be changed"));
     }
+    let exported = ThemisSchedule::from_definition(schedule).import().map_err(|error| {
+        let cause = format!("ThemisDB's format cannot express it ({})", error.message());
+        Error::invalid("schedule", format_args!("{cause}; {NATIVE_REMEDY}"))
+    })?;
     let mut current = ThemisSchedule::from_definition(schedule);
     // Patching the cron expression implies the `custom` frequency, unless the patch also sets
     // `frequency`.
@@ -278,7 +284,35 @@ pub fn apply_patch(schedule: &Schedule, patch: JsonObject) -> Result<Schedule> {
     }
     let mut fields = json!(current).as_object().cloned().unwrap_or_default();
     fields.extend(patch);
-    from_json(&fields)
+    let patched = from_json(&fields)?;
+    let mut attributes = schedule.attributes.clone();
+    attributes.retain(|name, _| !name.starts_with(PREFIX));
+    attributes.extend(patched.attributes);
+    Ok(Schedule {
+        cron: merge("cron", &schedule.cron, exported.cron, patched.cron)?,
+        tasks: merge("tasks", &schedule.tasks, exported.tasks, patched.tasks)?,
+        windows: merge("windows", &schedule.windows, exported.windows, patched.windows)?,
+        halt_on_failure: patched.halt_on_failure,
+        enabled: patched.enabled,
+        lock_ttl_ms: patched.lock_ttl_ms,
+        attributes,
+        ..schedule.clone()
+    })
+}
+
+/// Returns the new value of a field. `exported` is what remains of `stored` in ThemisDB's format,
+/// and `patched` is what the patch has made of that.
+fn merge<T: Clone + PartialEq>(field: &str, stored: &T, exported: T, patched: T) -> Result<T> {
+    if patched == exported {
+        Ok(stored.clone())
+    } else if *stored == exported {
+        Ok(patched)
+    } else {
+        let cause = format_args!(
+            "the patch would erase what ThemisDB's format cannot express; {NATIVE_REMEDY}"
+        );
+        Err(Error::invalid(field, cause))
+    }
 }
 
 #[cfg(test)]

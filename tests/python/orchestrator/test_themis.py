@@ -257,3 +257,23 @@ def test_cron_expression_implies_the_custom_frequency(node):
     with node.orchestrator() as orch:
         orch.put_themis({"id": "s", "tasks": ["t"], "cron_expression": "30 3 * * *"})
         assert orch.get_themis("s")["cron_expression"] == "30 3 * * *"
+
+
+def test_patch_keeps_what_the_format_of_themis_lacks(node):
+    with node.orchestrator(drive=False) as orch:
+        fields = {"zone": "Europe/Berlin", "scope": "each_node", "attributes": {"team": "db"}}
+        task, windows = {"kind": "purge", "retry": 3}, [("01:30", "06:00")]
+        orch.schedule("s", task, cron="0 3 * * *", windows=windows, **fields)
+        before = orch.get("s")["definition"]
+        orch.patch_themis("s", description="x", enabled=False, cron_expression="0 4 * * *")
+        after = orch.get("s")["definition"]
+        assert after.pop("attributes").items() >= {("team", "db"), ("themis.description", "x")}
+        del before["attributes"]
+        assert after == {**before, "enabled": False, "cron": "0 4 * * *"}
+
+        for patch in ({"window_start_hour": 2}, {"tasks": ["purge", "flush"]}):
+            with pytest.raises(tenure.InvalidArgumentError, match="would erase"):
+                orch.patch_themis("s", **patch)
+        orch.schedule("interval", "purge", every=60)
+        with pytest.raises(tenure.InvalidArgumentError, match="cannot express"):
+            orch.patch_themis("interval", cron_expression="0 4 * * *")
