@@ -101,6 +101,14 @@ fn check_int(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
     Ok(())
 }
 
+/// Rejects a value such as the string `"false"`, which is true.
+fn check_flag(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
+    match value.extract::<u8>() {
+        Ok(0 | 1) => Ok(()),
+        _ => Err(wrong_type(argument, "bool", value)),
+    }
+}
+
 /// Converts a number of things.
 pub fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     check_int(argument, value)?;
@@ -146,7 +154,10 @@ pub fn lock_options(
                 };
             }
             "lock_delay" => options.lock_delay = duration("lock_delay", &value)?,
-            "reentrant" => is_reentrant = value.is_truthy()?,
+            "reentrant" => {
+                check_flag("reentrant", &value)?;
+                is_reentrant = value.is_truthy()?;
+            }
             "metadata" => options.metadata = bytes("metadata", &value)?.to_vec(),
             other => {
                 return Err(PyTypeError::new_err(format!("unexpected keyword argument {other:?}")));

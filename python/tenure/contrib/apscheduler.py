@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import math
 import re
 import threading
@@ -52,11 +53,14 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
     ``misfire_grace_time`` applies only until the claim: a claimed run always starts.
 
     Applications that share a cluster and a job ID must pass different values of ``namespace``.
+    ``node`` is a node of the blocking API, even with an ``AsyncIOScheduler``.
     """
 
     def __init__(
         self, inner: BaseExecutor, node: tenure.Node, *, namespace: str = "apscheduler"
     ) -> None:
+        if inspect.iscoroutinefunction(node.once):
+            raise TypeError("node: expected tenure.connect(), not tenure.aio.connect()")
         super().__init__()
         self._inner = inner
         self._node = node

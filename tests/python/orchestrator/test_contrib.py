@@ -14,6 +14,7 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 import tenure
+import tenure.aio
 from cluster import Cluster, free_address
 from waiting import LIMIT, wait_until
 
@@ -209,6 +210,12 @@ def test_apscheduler_runs_a_calendar_interval_once_per_period(submit_job, length
     started = [at for at, trigger in runs if submit_job(trigger, [at])]
     assert len(started) == len(set(started))
     assert len(started) in (6, 7)
+
+
+async def test_apscheduler_refuses_a_node_whose_claims_must_be_awaited(submit_job):
+    async with tenure.aio.Node() as node:
+        with pytest.raises(TypeError, match=r"expected tenure\.connect"):
+            submit_job("cron", [TICK], node, hour="*")
 
 
 def test_apscheduler_starts_a_tick_whose_claim_outlasts_the_misfire_grace_time(monkeypatch):
