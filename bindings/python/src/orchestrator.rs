@@ -27,13 +27,12 @@ use crate::session::Session;
 #[pyfunction]
 pub fn due_tick(
     py: Python<'_>,
-    cron: String,
-    zone: String,
+    cron: &str,
+    zone: &str,
     every_ms: u64,
     at_ms: i64,
 ) -> PyResult<Option<i64>> {
-    let schedule = Schedule { cron, zone, every_ms, ..Schedule::default() };
-    let calendar = Calendar::new_strict(&schedule).map_err(|e| raise(py, &e))?;
+    let calendar = Calendar::of_job(cron, zone, every_ms).map_err(|e| raise(py, &e))?;
     Ok(calendar.due(at_ms))
 }
 

@@ -7,6 +7,7 @@ mod job;
 mod name;
 mod time;
 mod wait;
+mod zones;
 
 use std::ffi::OsString;
 

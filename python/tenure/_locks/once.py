@@ -44,6 +44,9 @@ def due(
     Pass either an interval aligned to the Unix epoch, ``due(every=3600)``, or a cron expression,
     ``due(cron="0 3 * * *", zone="Europe/Berlin")``. ``now`` overrides the current time.
 
+    ``zone`` defaults to UTC, whereas ``tenure once`` uses the machine's zone. A job that is claimed
+    in both ways needs the same explicit zone in both. An interval accepts no other zone than UTC.
+
     To tolerate clock skew, a tick becomes due 30 s before its scheduled time. If ticks are less
     than a minute apart, it becomes due half an interval early instead. Processes that call this
     near the scheduled time therefore get the same tick.

@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 import socket
+import struct
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -64,6 +65,10 @@ def test_due_returns_the_nearest_tick():
     for wrong in ({}, {"every": 1, "cron": "* * * * *"}, {"every": 0}, {"cron": "* *"}):
         with pytest.raises(tenure.InvalidArgumentError):
             tenure.due(**wrong)
+    assert tenure.due(HOUR, zone="Etc/UTC", now=TICK) == TICK
+    for zone in ("Asia/Tokyo", "Europe/London"):
+        with pytest.raises(tenure.InvalidArgumentError, match="use a cron expression"):
+            tenure.due(24 * HOUR, zone=zone)
 
 
 # A lock would not be enough: the job can finish before the last host requests the lock.
@@ -107,6 +112,8 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
         tenure_command("schedule", "jobs", "job", "--json", "--connect", options[1]).stdout
     )
     assert int(row["token"]) > int(token)
+    listed = tenure_command("schedule", "jobs", "--connect", options[1])
+    assert "claims, not outcomes" in listed.stderr
 
 
 @pytest.mark.suite("integration")
@@ -119,6 +126,9 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
         (["--every", "1h", "job"], "<COMMAND>"),
         (["job", "--every", "1x", "--", "true"], "--every"),
         (["job", "--cron", "* *", "--", "true"], "cron"),
+        (["job", "--every", "1d", "--zone", "Asia/Tokyo", "--", "true"], "use a cron expression"),
+        (["job", "--tick", TICK.isoformat(), "--zone", "Asia/Tokyo", "--", "true"], "--zone"),
+        (["job", "--cron", "0 3 * * *", "--zone", "", "--", "true"], "zone: is empty"),
     ],
 )
 def test_invalid_command_line_is_rejected(arguments, message):
@@ -181,6 +191,63 @@ def test_cron_line_in_two_zones_runs_once_and_names_the_mismatch(service):
     assert second in rejected.stderr
     assert f"{socket.gethostname()[:20]}" in rejected.stderr, "a client's name shows its host"
     assert once(second, "--zone", second).stdout == "ran\n"
+
+
+class MonthlyJob:
+    """A job that cron starts in this minute, on a machine where Tokyo is at UTC+``hours``."""
+
+    def __init__(self, service, directory, hours):
+        self.environment = {"TENURE_CONNECT": service.address, "TZDIR": str(directory)}
+        (directory / "Asia").mkdir()
+        fields = struct.pack(">6llbb", 0, 0, 0, 0, 1, 4, hours * HOUR, 0, 0)
+        (directory / "Asia/Tokyo").write_bytes(b"TZif" + bytes(16) + fields + b"NEW\0")
+        local = datetime.now(timezone(timedelta(hours=hours)))
+        self.cron = f"{local.minute} {local.hour} {local.day} * *"
+
+    def run(self, *arguments, **environment):
+        return tenure_command(*arguments, **self.environment, **environment)
+
+    def start(self, *options, **environment):
+        return self.run("once", "j", "--cron", self.cron, *options, "echo", "ran", **environment)
+
+    def run_last_month(self, zone):
+        now = datetime.now(timezone.utc) - timedelta(days=2)
+        tick = tenure.due(cron=self.cron, zone=zone, now=now).isoformat()
+        assert self.run("once", "j", "--tick", tick, "true").returncode == 0
+
+
+@pytest.mark.parametrize("options", [(), ("--zone", "Asia/Tokyo")])
+def test_machine_that_is_ahead_of_the_zone_data_names_the_disagreement(service, tmp_path, options):
+    job = MonthlyJob(service, tmp_path, 10)
+    rejected = job.start(*options, TZ="Asia/Tokyo")
+    assert (rejected.returncode, rejected.stdout) == (64, "")
+    conflict = "Asia/Tokyo is UTC+10 on this machine, but UTC+09 in Tenure's zone data"
+    assert conflict in rejected.stderr
+    assert conflict in job.run("status", TZ="Asia/Tokyo").stdout
+    assert "zone" not in job.run("status", TZ="Etc/UTC").stdout
+    assert "Etc/GMT-10" in rejected.stderr
+    repeated = [job.start("--zone", "Etc/GMT-10", TZ="Asia/Tokyo") for _ in range(2)]
+    assert [(run.returncode, run.stdout) for run in repeated] == [(0, "ran\n"), (0, "")]
+
+
+@pytest.mark.parametrize(
+    ("hours", "environment"),
+    [(8, {"TZ": "Asia/Tokyo"}), (9, {"CRON_TZ": "Asia/Tokyo", "TZ": "UTC"})],
+    ids=["behind", "CRON_TZ"],
+)
+def test_start_that_has_a_tick_runs_once(service, tmp_path, hours, environment):
+    job = MonthlyJob(service, tmp_path, hours)
+    job.run_last_month("Asia/Tokyo")
+    repeated = [job.start(**environment) for _ in range(2)]
+    assert [(run.returncode, run.stdout) for run in repeated] == [(0, "ran\n"), (0, "")]
+
+
+def test_crontab_in_another_zone_is_never_skipped_silently(service, tmp_path):
+    job = MonthlyJob(service, tmp_path, 9)
+    assert job.start("--zone", "UTC", TZ="Asia/Tokyo").stdout == "ran\n"
+    rejected = job.start("--zone", "UTC", TZ="Asia/Tokyo")
+    assert (rejected.returncode, rejected.stdout) == (64, "")
+    assert "zone is Asia/Tokyo (UTC+09), but the ticks are in UTC" in rejected.stderr
 
 
 @pytest.mark.suite("integration")

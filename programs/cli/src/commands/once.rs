@@ -6,7 +6,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{env, io};
 
@@ -14,7 +14,6 @@ use jiff::Timestamp;
 use rustix::fs::{Access, access};
 use serde_json::json;
 use tenure::base::{Status, Token};
-use tenure::ledger::schedules::Schedule;
 use tenure::ledger::schedules::calendar::Calendar;
 use tenure::node::JobTick;
 
@@ -22,7 +21,8 @@ use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, OnLoss, StopPolicy};
 use crate::name::Name;
-use crate::{output, settings, signals, time};
+use crate::zones::{self, StrayStart};
+use crate::{output, signals, time};
 
 const DETAILS: &str = "\
 COMMAND receives the job name in TENURE_JOB, the tick in TENURE_TICK and the fencing token in \
@@ -35,13 +35,16 @@ or 127 if COMMAND cannot be started.";
 /// The search path of execvp(3) if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
 
+/// How long after a matching time a start may still be cron's.
+const CRON_DELAY_MS: i64 = 5 * 60_000;
+
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
 pub struct Args {
     #[command(flatten)]
     ticks: Ticks,
-    /// Time zone for --cron, such as Europe/Berlin [default: this machine's zone]
-    #[arg(long)]
+    /// Time zone for --cron, such as Europe/Berlin [default: CRON_TZ, or this machine's zone]
+    #[arg(long, conflicts_with = "tick")]
     zone: Option<String>,
     /// How long to wait for a quorum [default: request_timeout_ms if it is set, otherwise 30]
     #[arg(short = 'w', long, value_name = "SECONDS", value_parser = time::duration)]
@@ -85,7 +88,7 @@ pub struct JobsArgs {
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     // Determine the tick before connecting. After a slow connection attempt, the following tick
     // might already be due.
-    let tick_ms = due_tick(&args.ticks, args.zone.as_deref())?;
+    let due = due_tick(args, Timestamp::now())?;
     let mut program = job::command(&args.program)?;
     // Check before claiming the tick, so that a machine that lacks the program leaves the tick to
     // the other machines.
@@ -94,8 +97,12 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let policy =
         StopPolicy { on_loss: OnLoss::Term, grace: args.grace, kill_margin: Duration::ZERO };
     job::supervise(policy, |supervisor| {
-        let claimed = claim(args, tick_ms, context)?;
-        let tick = time::utc_time(tick_ms);
+        let claimed = claim(args, &due, context)?;
+        let tick = time::utc_time(due.ms);
+        if let (None, Some(StrayStart { message, .. })) = (claimed, &due.stray) {
+            let job = &args.job;
+            return Err(Error::usage(format!("cannot start {job}: {tick} has run, and {message}")));
+        }
         if args.verbose {
             let host = claimed.map_or("another machine".to_owned(), |Token(token)| {
                 format!("this machine, token {token}")
@@ -123,11 +130,15 @@ pub fn jobs(args: JobsArgs, context: &Context) -> Result<Exit> {
         })
     };
     let ticks = context.connect()?.job_ticks(prefix.as_bytes(), usize::MAX)?;
+    let rows = Vec::from_iter(ticks.into_iter().map(row));
     context.out.table(
-        &ticks.into_iter().map(row).collect::<Vec<_>>(),
+        &rows,
         &["job", "tick", "node", "token", "age"],
-        "no jobs have been started by `tenure once` or node.once()",
+        "no jobs have been claimed by `tenure once` or node.once()",
     )?;
+    if !rows.is_empty() && !context.out.is_json() {
+        output::notice("these are claims, not outcomes: a job may have failed, or never started");
+    }
     Ok(Exit::SUCCESS)
 }
 
@@ -136,30 +147,53 @@ fn period_ms(text: &str) -> Result<u64, &'static str> {
     ms.ok().filter(|&ms| ms > 0).ok_or("expected at least a millisecond")
 }
 
-/// Returns the current tick, in Unix milliseconds.
-fn due_tick(ticks: &Ticks, zone: Option<&str>) -> Result<i64> {
-    if let Some(tick) = ticks.tick {
-        return Ok(tick.as_millisecond());
-    }
-    calendar(ticks, zone)?
-        .due(Timestamp::now().as_millisecond())
-        .ok_or_else(|| Error::usage("cannot determine the tick: the schedule has not fired yet"))
+/// The tick that this machine is to claim.
+struct DueTick {
+    /// In Unix milliseconds.
+    ms: i64,
+    /// The calendar and its zone, if the zone is this machine's default.
+    local: Option<(Calendar, String)>,
+    /// Set if cron seems to have started the job by another time zone than that of the ticks.
+    stray: Option<StrayStart>,
 }
 
-fn calendar(ticks: &Ticks, zone: Option<&str>) -> Result<Calendar> {
-    let zone = match (&ticks.cron, zone) {
-        (Some(_), Some(zone)) => zone.to_owned(),
-        (Some(_), None) => host_zone()?,
-        (None, _) => "UTC".to_owned(),
+fn due_tick(args: &Args, now: Timestamp) -> Result<DueTick> {
+    let due = |calendar: &Calendar| {
+        let tick = calendar.due(now.as_millisecond());
+        tick.ok_or_else(|| {
+            Error::usage("cannot determine the tick: the schedule has not fired yet")
+        })
     };
-    let (cron, every_ms) = (ticks.cron.clone().unwrap_or_default(), ticks.every.unwrap_or(0));
-    Ok(Calendar::new_strict(&Schedule { cron, zone, every_ms, ..Schedule::default() })?)
+    let Some(cron) = &args.ticks.cron else {
+        let (zone, every_ms) = (args.zone.as_deref().unwrap_or("UTC"), args.ticks.every);
+        let ms = match args.ticks.tick {
+            Some(tick) => tick.as_millisecond(),
+            None => due(&Calendar::of_job("", zone, every_ms.unwrap_or(0))?)?,
+        };
+        return Ok(DueTick { ms, local: None, stray: None });
+    };
+    let machine = zones::machine_zones()?;
+    let zone = args.zone.as_deref().map_or_else(|| zones::default_name(&machine), Ok)?;
+    let calendar = Calendar::of_job(cron, zone, 0)?;
+    let ms = due(&calendar)?;
+    // In another zone, the expression also matches at times that have nothing to do with this
+    // start, so only a match that has just occurred counts.
+    let stray = machine
+        .iter()
+        .filter_map(|own| own.stray_start(cron, zone, ms, now))
+        .find(|stray| stray.has_other_rules || now.as_millisecond() - stray.at_ms < CRON_DELAY_MS);
+    match stray {
+        Some(StrayStart { has_other_rules: true, message, .. }) => {
+            Err(Error::usage(format!("cannot start {}: {message}", args.job)))
+        }
+        _ => Ok(DueTick { ms, local: args.zone.is_none().then(|| (calendar, zone.into())), stray }),
+    }
 }
 
 /// Fails if the job has run since this machine's previous tick, at a time that is not a tick here.
 /// The same crontab line has that effect on machines in different time zones.
-fn check_zone(args: &Args, tick_ms: i64, last: &JobTick) -> Result<()> {
-    let calendar = calendar(&args.ticks, None)?;
+fn check_zone(args: &Args, tick_ms: i64, local: &(Calendar, String), last: &JobTick) -> Result<()> {
+    let (calendar, zone) = local;
     if last.tick_ms >= tick_ms || calendar.next(last.tick_ms - 1) != Some(tick_ms) {
         return Ok(());
     }
@@ -169,23 +203,8 @@ fn check_zone(args: &Args, tick_ms: i64, last: &JobTick) -> Result<()> {
         args.job,
         last.node,
         time::utc_time(last.tick_ms),
-        host_zone()?
+        zone
     )))
-}
-
-/// Returns the name of this machine's time zone, which is the zone that cron uses.
-fn host_zone() -> Result<String> {
-    let variable = settings::variable("TZ")?;
-    let zone = variable.as_deref().map_or("/etc/localtime", |zone| zone.trim_start_matches(':'));
-    if !zone.starts_with('/') {
-        return Ok(zone.to_owned());
-    }
-    let Ok(file) = Path::new(zone).canonicalize() else { return Ok("UTC".to_owned()) };
-    // Do not guess: machines that use different zones would run the job twice.
-    let name = file.to_str().and_then(|file| file.split_once("/zoneinfo/"));
-    name.map(|(_, name)| name.to_owned()).ok_or_else(|| {
-        Error::usage(format!("cannot determine the time zone name from {zone}; pass --zone"))
-    })
 }
 
 /// Checks that execvp(3) would find `program`.
@@ -206,7 +225,8 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
 }
 
 /// Claims the tick. Returns the fencing token, or `None` if another machine has claimed the tick.
-fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
+fn claim(args: &Args, due: &DueTick, context: &Context) -> Result<Option<Token>> {
+    let tick_ms = due.ms;
     let mut settings = context.client_settings()?;
     match args.timeout {
         Some(timeout) => settings.set("request_timeout_ms", &timeout.as_millis().to_string())?,
@@ -218,14 +238,14 @@ fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> 
         let message = format!("cannot start {job} for tick {tick}: {cause}");
         Error::from(tenure::base::Error::new(error.status(), message))
     };
-    if args.ticks.cron.is_some() && args.zone.is_none() {
+    if let Some(local) = &due.local {
         let claims = match client.job_ticks(args.job.as_bytes(), 1) {
             // A client may be allowed to claim a job, but not to list the jobs.
             Err(error) if error.status() == Status::Forbidden => Vec::new(),
             result => result.map_err(failed)?,
         };
         if let Some(last) = claims.iter().find(|last| last.job.as_bytes() == args.job.as_bytes()) {
-            check_zone(args, tick_ms, last)?;
+            check_zone(args, tick_ms, local, last)?;
         }
     }
     match client.once(args.job.as_bytes(), tick_ms) {

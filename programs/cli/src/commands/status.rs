@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tenure::base::escape::escape;
@@ -21,8 +22,8 @@ use crate::context::Context;
 use crate::error::{Exit, Result};
 use crate::name::Name;
 use crate::output::Output;
-use crate::time;
 use crate::wait::WaitOption;
+use crate::{time, zones};
 
 const GATE_COLUMNS: [&str; 6] = ["gate", "node", "state", "lease", "epoch", "reason"];
 /// Maximum number of groups, and of alerts of one rule, in the text. The JSON has more.
@@ -91,6 +92,9 @@ struct Report<'a> {
     /// The unsafe options of this command's connection. The members' unsafe options are reported as
     /// alerts instead.
     unsafe_options: Vec<String>,
+    /// How this machine's rules for its time zone differ from Tenure's. Omitted if they agree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone_conflict: Option<String>,
     /// Session and lock counts per client. The field is omitted unless `--clients` is given, and is
     /// null if the cluster has no quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -116,6 +120,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         quorum,
         releases: releases.collect(),
         unsafe_options: client.status().unsafe_options,
+        zone_conflict: zones::coming_conflict(Timestamp::now()),
         clients: clients.transpose()?,
     };
     let out = &context.out;
@@ -185,6 +190,9 @@ fn print_health(report: &Report<'_>, out: &Output) -> Result<()> {
     }
     for option in &report.unsafe_options {
         out.text(format_args!("unsafe option: {option}"))?;
+    }
+    if let Some(conflict) = &report.zone_conflict {
+        out.text(format_args!("warning: time zone rules differ: {conflict}"))?;
     }
     print_alerts(view, out)
 }

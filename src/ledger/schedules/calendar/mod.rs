@@ -65,7 +65,11 @@ pub struct Calendar {
     jitter_ms: u64,
 }
 
-fn zone(name: &str) -> Result<TimeZone> {
+/// Returns the bundled rules of a time zone.
+///
+/// # Errors
+/// [`crate::base::Status::InvalidArgument`] if the zone is unknown.
+pub fn zone(name: &str) -> Result<TimeZone> {
     if name.is_empty() || name.eq_ignore_ascii_case("UTC") {
         return Ok(TimeZone::UTC);
     }
@@ -143,6 +147,29 @@ impl Calendar {
             calendar.check_windows(schedule)?;
         }
         Ok(calendar)
+    }
+
+    /// Builds the calendar of a job whose callers claim its ticks themselves. It follows `cron`, or
+    /// the interval `every_ms` if `cron` is empty.
+    ///
+    /// # Errors
+    /// As [`Calendar::new_strict`]. An interval would ignore its zone, which must therefore be UTC.
+    pub fn of_job(cron: &str, zone_name: &str, every_ms: u64) -> Result<Calendar> {
+        if zone_name.is_empty() {
+            return Err(Error::invalid("zone", "is empty; omit it to use the default"));
+        }
+        if cron.is_empty() {
+            let (rules, epoch) = (zone(zone_name)?, Timestamp::UNIX_EPOCH);
+            if !rules.to_offset(epoch).is_zero() || rules.following(epoch).next().is_some() {
+                let cause = format_args!(
+                    "{zone_name:?}: an interval counts from the Unix epoch in UTC; for a local \
+                     time of day, use a cron expression"
+                );
+                return Err(Error::invalid("zone", cause));
+            }
+        }
+        let (cron, zone) = (cron.to_owned(), zone_name.to_owned());
+        Calendar::new_strict(&Schedule { cron, zone, every_ms, ..Schedule::default() })
     }
 
     /// Rejects windows and blackouts that exclude every tick. An excluded tick is skipped, not
