@@ -187,11 +187,11 @@ impl RunAttempt {
         }
     }
 
-    /// Returns why no further task may start. A request comes before a loss, because it has a grace
-    /// period to enforce and an outcome to report.
+    /// Returns why no further task may start. A request other than a close comes before a loss,
+    /// because it has a grace period to enforce and an outcome to report.
     pub(super) fn stop(&self) -> Stop {
         match Stop::from_u8(self.stop.load(SeqCst)) {
-            Stop::No if self.is_lost() => Stop::Lost,
+            Stop::No | Stop::Closing if self.is_lost() => Stop::Lost,
             requested => requested,
         }
     }
