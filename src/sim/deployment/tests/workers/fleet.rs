@@ -65,6 +65,10 @@ impl Manner {
     }
 }
 
+fn describe(task: &TaskContext) -> String {
+    format!("{} of run {} ({}, {:?})", task.task(), task.run(), task.schedule(), task.token())
+}
+
 /// A point in a run at which a fault can begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -157,26 +161,31 @@ impl Fleet {
             // Simulated threads share their thread-local variables, so a blocking handler that
             // sleeps would make every thread look like a handler.
             let start = move |task: TaskContext| {
-                let fleet = fleet.clone();
-                process::spawn("handler", move || fleet.handle(worker, manner, &task)).unwrap();
+                // A pause can come before the thread's first step.
+                let (call, fleet) = (fleet.begin_call(worker, manner, &task), fleet.clone());
+                let handle = move || fleet.handle(call, worker, manner, &task);
+                process::spawn("handler", handle).unwrap();
             };
             orchestrator.register(manner.kind(), Handler::Deferred(Arc::new(start)))?;
         }
         Ok(())
     }
 
-    fn handle(&self, worker: &'static str, manner: Manner, task: &TaskContext) {
+    fn begin_call(&self, worker: &'static str, manner: Manner, task: &TaskContext) -> usize {
+        let name = describe(task);
+        self.deployment.trace.record(format_args!("{worker} starts {name}"));
+        if let Some(table) = &self.locks {
+            assert!(table.is_held_by(task.schedule(), worker), "{name} starts without its lock");
+        }
+        self.announce(Phase::Started, worker);
+        lock(&self.journal).begin(worker, manner, task)
+    }
+
+    fn handle(&self, call: usize, worker: &'static str, manner: Manner, task: &TaskContext) {
         let deployment = &self.deployment;
         let (from_ms, to_ms) = task.params().split_once(' ').unwrap();
         let (from_ms, to_ms): (u64, u64) = (from_ms.parse().unwrap(), to_ms.parse().unwrap());
         let time = Duration::from_millis(from_ms + deployment.below(to_ms - from_ms + 1));
-        let name = format!("{} of run {} ({})", task.task(), task.run(), task.schedule());
-        deployment.trace.record(format_args!("{worker} starts {name}, {:?}", task.token()));
-        if let Some(table) = &self.locks {
-            assert!(table.is_held_by(task.schedule(), worker), "{name} starts without its lock");
-        }
-        let call = lock(&self.journal).begin(worker, manner, task);
-        self.announce(Phase::Started, worker);
         let ending = if !manner.work(task, time) {
             Ending::Interrupted
         } else if task.task() == FAILS_ONCE && task.try_number() == 1 {
@@ -184,7 +193,7 @@ impl Fleet {
         } else {
             Ending::Succeeded
         };
-        deployment.trace.record(format_args!("{worker} ends {name}: {ending:?}"));
+        deployment.trace.record(format_args!("{worker} ends {}: {ending:?}", describe(task)));
         lock(&self.journal).calls[call].ending = Some(ending);
         self.announce(Phase::Returned, worker);
         task.finish(if ending == Ending::Succeeded { Ok(()) } else { Err(format!("{ending:?}")) });

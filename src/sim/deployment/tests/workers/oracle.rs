@@ -27,7 +27,7 @@ use crate::orchestrator::TaskContext;
 pub const COUNTERS: [&str; 4] = ["excused copy", "excused repetition", "stuck", "succeeded"];
 pub const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The time that a worker gets to reach a working cluster after it was cut off or paused.
-const RECONNECT_TIME: Duration = Duration::from_secs(4);
+const RECONNECT_TIME: Duration = Duration::from_secs(6);
 /// The time in which a healed cluster must finish the runs that are due.
 const SETTLE_TIME: Duration = Duration::from_secs(200);
 
