@@ -380,6 +380,30 @@ fn run_that_a_shutdown_interrupts_is_retried_like_a_lost_one() {
 }
 
 #[test]
+fn run_that_was_assigned_before_a_declaration_is_handed_back_if_that_changes_it() {
+    for (params, attempt) in [("new", 2), ("old", 1)] {
+        let worker = OrchestratorOptions {
+            drive: false,
+            labels: BTreeMap::from([("eligible".to_owned(), "yes".to_owned())]),
+            ..OrchestratorOptions::default()
+        };
+        let workers = Workers::new(vec![OrchestratorOptions::default(), worker]);
+        put(&workers, "s", json!({"params": "old"}));
+        workers.run(SECOND);
+        workers.trigger("s");
+        // The worker hears of its attempt only after the write.
+        workers.run_without(1, SECOND);
+        let mut declared = workers.all[1].schedule("s").unwrap().definition;
+        params.clone_into(&mut declared.params);
+        workers.all[1].declare(declared.clone()).unwrap();
+        workers.all[1].write_declared(&declared).unwrap();
+        workers.run(SECOND);
+        let (_, task) = workers.take_long_tasks().pop().unwrap();
+        assert_eq!((task.params(), task.attempt()), (params, attempt));
+    }
+}
+
+#[test]
 fn lost_run_frees_its_lock_for_the_retry() {
     for crash_after in [SECOND, 6 * SECOND, 64 * SECOND] {
         let workers = dispatcher_and_two_workers();
