@@ -90,7 +90,7 @@ SCHEDULE_FIELDS = """\
 - ``max_parallel_tasks``: maximum concurrent tasks of a run. Default 1.
 - ``halt_on_failure``: stops the run when a task fails. Default ``False``.
 - ``lease``: TTL of a run's lease. Default 15 s.
-- ``grace``: time that a handler has to stop. Default 30 s.
+- ``grace``: time that a handler has to stop, unless its lease has ended. Default 30 s.
 - ``max_runtime``: time limit of a run. Default: none.
 - ``lock_ttl``: TTL of a distributed lock that cannot be renewed. Default: derived from the time
   limit or the windows.
