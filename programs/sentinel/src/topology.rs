@@ -118,15 +118,19 @@ impl Group {
         self
     }
 
+    fn replaces_primary_of(&self, old: &Group) -> bool {
+        self.primary
+            .as_ref()
+            .zip(old.primary.as_ref())
+            .is_some_and(|(new, old)| new.node != old.node)
+    }
+
     /// Returns the events that announce the change from `old`, in Sentinel's formats.
     ///
     /// No event says that the primary is down. node-redis would react by polling once a second,
     /// which delays it after every switchover.
-    pub fn events_since(&self, old: &Group, name: &str) -> Vec<Event> {
+    fn events_since(&self, old: &Group, name: &str) -> Vec<Event> {
         let Some(primary) = &self.primary else { return Vec::new() };
-        if primary.is_down && old.primary.as_ref().is_some_and(|old| old.node != primary.node) {
-            return Vec::new();
-        }
         let words = |server: &Instance| format!("{} {}", server.address.host, server.address.port);
         let mut events = Vec::new();
         let replaced = old.primary.as_ref().filter(|old| old.address != primary.address);
@@ -152,6 +156,32 @@ impl Group {
     }
 }
 
+/// Decides when a change is announced. A new primary is announced once it is confirmed.
+#[derive(Default)]
+pub struct Announcer {
+    /// For each group whose new primary is not confirmed yet, the state that subscribers know.
+    announced: Topology,
+}
+
+impl Announcer {
+    /// Returns the events that are due when `topology` replaces the one in `old`.
+    pub fn events(&mut self, old: &View, topology: &Topology) -> Vec<Event> {
+        let (mut announced, mut events) = (std::mem::take(&mut self.announced), Vec::new());
+        for (name, group) in topology {
+            let old = old.group(name);
+            // If the primary has changed again, a client may have asked for it in between.
+            let earlier = announced.remove(name).filter(|_| !group.replaces_primary_of(old));
+            let old = earlier.as_ref().unwrap_or(old);
+            if group.replaces_primary_of(old) && group.primary.as_ref().is_some_and(|p| p.is_down) {
+                self.announced.insert(name.clone(), old.clone());
+            } else {
+                events.extend(group.events_since(old, name));
+            }
+        }
+        events
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -168,10 +198,26 @@ mod tests {
         Group { primary: Some(instance(primary)), replicas, ..Group::default() }
     }
 
+    /// Returns the switches that are announced for each state after the first.
+    fn switches(states: &[&Group]) -> Vec<String> {
+        let topology = |group: &Group| Topology::from([("g".to_owned(), group.clone())]);
+        let mut announcer = Announcer::default();
+        let step = |pair: &[&Group]| {
+            let old = View { topology: Some(topology(pair[0])), outage: None };
+            let events = announcer.events(&old, &topology(pair[1])).into_iter();
+            events.filter(|event| event.channel == SWITCH_MASTER).map(|e| e.message).collect()
+        };
+        states.windows(2).map(step).collect()
+    }
+
     #[test]
-    fn only_a_confirmed_primary_is_announced() {
-        let (old, new) = (group("a", "b"), group("b", "a"));
-        assert_eq!(new.events_since(&old, "g")[0].channel, SWITCH_MASTER);
-        assert!(new.confirmed(None).events_since(&old, "g").is_empty());
+    fn a_new_primary_is_announced_once_when_it_is_confirmed() {
+        const A_TO_B: &str = "g a 6379 b 6379";
+        let (a, b) = (&group("a", "b"), &group("b", "a"));
+        let (a_down, b_down) = (&a.clone().confirmed(None), &b.clone().confirmed(None));
+        assert_eq!(switches(&[a, b, b]), [A_TO_B, ""]);
+        assert_eq!(switches(&[a, b_down, b_down, b, b]), ["", "", A_TO_B, ""]);
+        assert_eq!(switches(&[a, a_down, a]), ["", ""]);
+        assert_eq!(switches(&[a, b_down, a]), ["", "g b 6379 a 6379"]);
     }
 }

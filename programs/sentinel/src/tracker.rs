@@ -7,7 +7,7 @@ use tenure::base::Status;
 use tenure::replication::{GroupStatus, Groups, Shards, SurveyedGroup};
 use tokio::sync::{broadcast, watch};
 
-use crate::topology::{Event, Group, Topology, View};
+use crate::topology::{Announcer, Event, Group, Topology, View};
 
 /// The groups are read this often without a notification. That detects an outage, and changes in
 /// the replicas' positions.
@@ -26,7 +26,7 @@ pub struct Tracker {
 impl Tracker {
     /// Runs until the node is closed.
     pub fn run(&self) {
-        let mut is_failing = false;
+        let (mut is_failing, mut announcer) = (false, Announcer::default());
         loop {
             let version = self.shards.routing_version();
             let old = Arc::clone(&self.view.borrow());
@@ -38,7 +38,7 @@ impl Tracker {
                     let update = |status: &GroupStatus| {
                         (status.name.clone(), old.group(&status.name).updated(status))
                     };
-                    self.publish(&old, groups.iter().map(update).collect(), None);
+                    self.publish(&mut announcer, &old, groups.iter().map(update).collect(), None);
                 }
                 Err(error) if error.status() == Status::Closed => return,
                 Err(error) => {
@@ -55,7 +55,12 @@ impl Tracker {
                         (last_known.name, group.confirmed(serving.as_ref()))
                     };
                     let outage = Some(error.message().to_owned());
-                    self.publish(&old, groups.into_iter().map(update).collect(), outage);
+                    self.publish(
+                        &mut announcer,
+                        &old,
+                        groups.into_iter().map(update).collect(),
+                        outage,
+                    );
                 }
             }
             // If the wait fails, so does the next read, which reports the error.
@@ -64,12 +69,17 @@ impl Tracker {
         }
     }
 
-    fn publish(&self, old: &View, topology: Topology, outage: Option<String>) {
-        let mut events = Vec::new();
+    fn publish(
+        &self,
+        announcer: &mut Announcer,
+        old: &View,
+        topology: Topology,
+        outage: Option<String>,
+    ) {
         for (name, group) in &topology {
             log_change(name, old.group(name), group);
-            events.extend(group.events_since(old.group(name), name));
         }
+        let events = announcer.events(old, &topology);
         // A client reacts to an event with a query, so the view must change first.
         self.view.send_replace(Arc::new(View { topology: Some(topology), outage }));
         if !events.is_empty() {
