@@ -14,8 +14,8 @@ OUTAGE_S = 8.0
 def main() -> int:
     echo(
         "Three unmodified Redis servers run under stock Sentinel, and three more with the Tenure "
-        f"module. Both detect a failure after {FAILURE_TIMEOUT_MS // 1000} s. Every server has two "
-        "clients that keep writing to it, and one of them confirms each write with WAIT 1. After "
+        f"module. Both detect a failure after {FAILURE_TIMEOUT_MS // 1000} s. Each machine has two "
+        "clients that follow the primary, and one of them confirms each write with WAIT 1. After "
         "each fault, all acknowledged writes are read back. This takes about two minutes."
     )
     checks = Checks()

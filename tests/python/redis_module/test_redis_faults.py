@@ -12,7 +12,7 @@ import pytest
 import redis
 import redis_faults
 from history import Write
-from redis_faults import downtime_s, measure
+from redis_faults import FollowingWorkload, downtime_s, measure
 from redis_group import FAILURE_TIMEOUT_MS, GROUP, Layout, Manager, connect, wait_for
 
 from paths import ROOT
@@ -77,15 +77,24 @@ def test_switchover_loses_no_write(start_group, fault):
     pytest.fail("every attempt caused a failover instead of a switchover")
 
 
-def test_workload_detects_split_brain_under_stock_sentinel(start_group):
+@pytest.mark.parametrize("workload", [redis_faults.Workload, FollowingWorkload])
+def test_workload_detects_split_brain_under_stock_sentinel(start_group, workload):
     def partition_until_both_sides_write(load, primary, _):
         with load.group.partitioned(primary):
             load.wait_progress(load.group.others(primary))
             load.wait_progress([primary], confirmed=False)
 
-    outcome = measure(start_group(manager=Manager.SENTINEL), partition_until_both_sides_write)
+    group = start_group(manager=Manager.SENTINEL, layout=Layout.BESIDE_EACH_SERVER)
+    outcome = measure(group, partition_until_both_sides_write, workload=workload)
     assert outcome.lost > 0
     assert outcome.two_primaries_s > 0
+
+
+@pytest.mark.parametrize("fault", [redis_faults.switchover, redis_faults.lagging_switchover])
+def test_comparison_gives_sentinel_a_switchover_that_loses_no_write(start_group, fault):
+    outcome = measure(start_group(manager=Manager.SENTINEL, timeout_ms=30_000), fault)
+    assert outcome.acknowledged > 0
+    assert (outcome.lost, outcome.two_primaries_s) == (0, 0), outcome
 
 
 @pytest.mark.suite("unit")

@@ -12,14 +12,18 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import redis
 from history import Write, lost, two_primaries_s
+from redis_discovery import Discovery
 from redis_group import (
     APPEND_ONLY,
     FAILURE_TIMEOUT_MS,
+    GROUP,
     NAMES,
     SNAPSHOTS,
+    TIMEOUT_S,
     Manager,
     RedisGroup,
     connect,
@@ -31,6 +35,10 @@ from typing_extensions import Self
 KEY = "writes"
 WRITE_INTERVAL_S = 0.01
 RETRY_INTERVAL_S = 0.05
+# All six clients that follow the primary write to the same server.
+FOLLOWER_INTERVAL_S = 0.025
+# How soon such a client notices that the primary has changed, or retries after an error.
+REACTION_S = 0.005
 # The number of acknowledged writes that counts as progress.
 BATCH = 20
 # Long enough for a careless switchover to complete, and below the lag limit.
@@ -59,7 +67,8 @@ class Workload:
     """Two clients per server, one of which follows each write with WAIT 1.
 
     Each client stays with its server, like an application that has not noticed a failover, and
-    writes at most 100 times a second while that server claims to be a primary.
+    writes at most 100 times a second while that server claims to be a primary. This finds any
+    split brain, but overstates what real clients lose, so comparisons use `FollowingWorkload`.
     """
 
     def __init__(self, group: RedisGroup) -> None:
@@ -70,21 +79,21 @@ class Workload:
         # an ID is first seen serves as one.
         self._epochs: dict[str, int] = {}
         self._stopped = threading.Event()
-        self._clients = [
+        self._threads = [
             threading.Thread(target=self._run, args=(name, waits), daemon=True)
             for name in NAMES
             for waits in (False, True)
         ]
 
     def __enter__(self) -> Self:
-        for client in self._clients:
-            client.start()
+        for thread in self._threads:
+            thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._stopped.set()
-        for client in self._clients:
-            client.join()
+        for thread in self._threads:
+            thread.join()
 
     def _run(self, name: str, waits: bool) -> None:
         while not self._stopped.wait(RETRY_INTERVAL_S):
@@ -93,18 +102,20 @@ class Workload:
                     time.sleep(RETRY_INTERVAL_S)
                 while not self._stopped.wait(WRITE_INTERVAL_S):
                     if name not in self.group.unreachable:
-                        self._write(client, name, waits)
+                        self._write(client, name, waits, client.read_response)
 
     @staticmethod
     def _is_primary(client: redis.Connection) -> bool:
         client.send_command("ROLE")
         return client.read_response()[0] == "master"
 
-    def _write(self, client: redis.Connection, name: str, waits: bool) -> None:
+    def _write(
+        self, client: redis.Connection, name: str, waits: bool, read: Callable[[], Any]
+    ) -> None:
         value, sent = uuid.uuid4().hex, time.monotonic()
         commands = [("MULTI",), ("SADD", KEY, value), ("INFO", "replication"), ("EXEC",)]
         client.send_packed_command(client.pack_commands(commands))
-        *_, (added, info) = [client.read_response() for _ in commands]
+        *_, (added, info) = [read() for _ in commands]
         if added != 1:
             raise redis.ResponseError(added)
         epoch = self._epochs.setdefault(parse_info(info)["master_replid"], time.monotonic_ns())
@@ -112,7 +123,7 @@ class Workload:
         self.writes.append(write)
         if waits:
             client.send_command("WAIT", 1, 500)
-            write.is_confirmed = client.read_response() >= 1
+            write.is_confirmed = read() >= 1
 
     def wait_progress(self, servers: Sequence[str] = NAMES, confirmed: bool = True) -> None:
         """Waits until these servers have acknowledged more writes, by default with WAIT 1."""
@@ -123,6 +134,43 @@ class Workload:
             return sum(w.server in servers and (w.is_confirmed or not confirmed) for w in recent)
 
         wait_for(lambda: count() >= BATCH, f"writes on {' or '.join(servers)}")
+
+
+class FollowingWorkload(Workload):
+    """Two clients on each server's machine, which write to the primary that the Sentinels announce.
+
+    A client leaves the old primary at once, even during a request. In a partition, it reaches only
+    the server and the Sentinel on its own side.
+    """
+
+    def __init__(self, group: RedisGroup) -> None:
+        super().__init__(group)
+        self._discoveries = {name: Discovery(group, name, self._stopped) for name in NAMES}
+        for discovery in self._discoveries.values():
+            self._threads += discovery.threads
+
+    def _run(self, name: str, waits: bool) -> None:
+        discovery = self._discoveries[name]
+        while not self._stopped.wait(REACTION_S):
+            if primary := discovery.primary:
+                with contextlib.suppress(redis.RedisError):
+                    self._write_while_primary(discovery, primary, waits)
+
+    def _write_while_primary(self, discovery: Discovery, primary: str, waits: bool) -> None:
+        def is_current() -> bool:
+            return discovery.primary == primary and not self._stopped.is_set()
+
+        def read() -> Any:
+            while not client.can_read(REACTION_S):
+                if not is_current():
+                    raise redis.ConnectionError("the primary has changed")
+            return client.read_response()
+
+        with connect(self.group.address(primary)) as client:
+            while is_current():
+                if discovery.reaches(primary) and primary not in self.group.unreachable:
+                    self._write(client, primary, waits, read)
+                time.sleep(FOLLOWER_INTERVAL_S)
 
 
 def _outlast_failover(load: Workload, primary: str, seconds: float) -> None:
@@ -145,10 +193,41 @@ def pause(load: Workload, primary: str, seconds: float) -> None:
         _outlast_failover(load, primary, seconds)
 
 
+def _switch_over(group: RedisGroup, primary: str) -> None:
+    """Moves the primary without losing a write. A bare SENTINEL FAILOVER treats it as failed."""
+    replicas = group.others(primary)
+    if group.manager is Manager.TENURE:
+        group.switch_over(replicas[0])
+        return
+
+    def wait_for_replicas() -> None:
+        end = int(group.info(primary)["master_repl_offset"])
+        wait_for(
+            lambda: all(int(group.info(name)["slave_repl_offset"]) >= end for name in replicas),
+            "the replicas to catch up",
+            REACTION_S,
+        )
+
+    def promoted() -> str | None:
+        return next((name for name in replicas if group.info(name)["role"] == "master"), None)
+
+    # The first wait keeps the replicas' lag out of the pause.
+    wait_for_replicas()
+    if int(group.info(primary, "server").get("valkey_version", "0").partition(".")[0]) >= 9:
+        request = ("SENTINEL", "FAILOVER", GROUP, "COORDINATED")
+        wait_for(lambda: group.call(group.managers[0], *request), "a switchover")
+        return
+    group.call(primary, "CLIENT", "PAUSE", int(TIMEOUT_S * 1000), "WRITE")
+    wait_for_replicas()
+    group.switch_over(replicas[0])
+    successor = wait_for(promoted, "a promotion", REACTION_S)
+    group.call(primary, "REPLICAOF", *group.network.public[successor].split(":"))
+    group.call(primary, "CLIENT", "UNPAUSE")
+
+
 def switchover(load: Workload, primary: str, _: float) -> None:
-    replicas = load.group.others(primary)
-    load.group.switch_over(replicas[0])
-    load.wait_progress(replicas)
+    _switch_over(load.group, primary)
+    load.wait_progress(load.group.others(primary))
 
 
 def lagging_switchover(load: Workload, primary: str, _: float) -> None:
@@ -157,7 +236,7 @@ def lagging_switchover(load: Workload, primary: str, _: float) -> None:
     with ThreadPoolExecutor() as pool:
         with load.group.lagging(replicas, primary):
             load.wait_progress(confirmed=False)
-            request = pool.submit(load.group.switch_over, replicas[0])
+            request = pool.submit(_switch_over, load.group, primary)
             time.sleep(LAG_S)
         request.result()
     load.wait_progress(replicas)
@@ -268,7 +347,7 @@ class Scenario:
             settings = {"failsafe": self.failsafe, "proves_exits": self.proves_exits}
             settings["timeout_ms"] = self.timeout_ms
             with RedisGroup(Path(directory), manager, *self.options, **settings) as group:
-                return measure(group, self.fault, seconds)
+                return measure(group, self.fault, seconds, FollowingWorkload)
 
 
 FAILOVERS = {
@@ -301,9 +380,11 @@ SCENARIOS = FAILOVERS | {
 }
 
 
-def measure(group: RedisGroup, fault: Fault, seconds: float = 0.0) -> Outcome:
+def measure(
+    group: RedisGroup, fault: Fault, seconds: float = 0.0, workload: type[Workload] = Workload
+) -> Outcome:
     """Injects a fault under load, waits for recovery, and reads every acknowledged write back."""
-    with Workload(group) as load:
+    with workload(group) as load:
         load.wait_progress()
         primary, start = group.wait_converged(), time.monotonic()
         fault(load, primary, seconds)

@@ -57,7 +57,7 @@ class Layout(enum.Enum):
     INSIDE_EACH_SERVER = enum.auto()
 
 
-def wait_for(condition: Callable[[], Any], what: str) -> Any:
+def wait_for(condition: Callable[[], Any], what: str, interval: float = 0.05) -> Any:
     """Polls until ``condition`` returns a true value. Connection and server errors are retried."""
     deadline, last = time.monotonic() + TIMEOUT_S, None
     while time.monotonic() < deadline:
@@ -66,7 +66,7 @@ def wait_for(condition: Callable[[], Any], what: str) -> Any:
                 return last
         except (redis.RedisError, tenure.Error, OSError) as error:
             last = error
-        time.sleep(0.05)
+        time.sleep(interval)
     raise TimeoutError(f"timed out after {TIMEOUT_S} s waiting for {what}; last result: {last!r}")
 
 
