@@ -11,7 +11,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 PREFIX ?= /usr/local
 LIBDIR ?= lib
-SUITE ?= gate,lock
+SUITE ?= gate,lock,cluster
 DEMO ?= failover
 ALL_CPUS := x86_64 aarch64
 CPUS ?= $(ALL_CPUS)
@@ -74,7 +74,7 @@ fix: ## format the sources and regenerate the generated files
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \
 	  statements::tests::docs_list_every_table_and_column
 
-bench: ## print one JSON line per result; SUITE=gate,lock (see bench/README.md)
+bench: ## print one JSON line per result; SUITE=gate,lock,cluster (see bench/README.md)
 	@$(SETUP) native >&2
 	@$(PY) bench/run.py --profile $(or $(PROFILE),dist) --suite $(SUITE)
 

@@ -29,6 +29,7 @@ using Micros = std::chrono::duration<double, std::micro>;
 constexpr auto kRampUp = 200ms;
 constexpr auto kSpacing = 10ms;
 constexpr auto kRetryInterval = 5ms;
+constexpr int kPairsBeforeFault = 20;
 
 struct Cluster {
   std::string system, addresses;
@@ -187,8 +188,12 @@ void failover(Cluster& cluster, int signal) {
   std::deque<Lock> attempts;
   std::atomic<Clock::time_point> granted{Clock::time_point::max()};
   auto client = cluster.connect();
+  // Tenure's client derives its timeouts from the latency that it has seen.
   Lock before{new_key()};
-  require(client->call(Request::Acquire, before));
+  for (int i = 0; i < kPairsBeforeFault; i++) {
+    require(client->call(Request::Acquire, before));
+    require(client->call(Request::Release, before));
+  }
   // The fault falls anywhere between two heartbeats.
   std::this_thread::sleep_for(300ms + std::random_device()() % 200 * 1ms);
 
