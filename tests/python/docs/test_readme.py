@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 
 import pytest
@@ -13,12 +14,14 @@ from paths import ROOT, TARGET
 BLOCKS = example_blocks("four-calls")
 README = {block.language: block.text for block in BLOCKS if block.location.startswith("README")}
 (PYTHON,) = (block.text for block in BLOCKS if block.language == "python")
-# The rows of the performance page that the README's table repeats, with the value in their cells.
-SOURCES = [
-    ("primary dies", 0),
-    ("power failure of everything, AOF", 0),
-    ("leader killed, to the next grant", 0),
+# The rows of the performance page that the README's tables repeat.
+REDIS_SOURCES = [
+    "primary dies",
+    "primary's machine is lost",
+    "planned switchover",
+    "power failure of everything, AOF",
 ]
+LOCK_SOURCES = ["1 on 1, blocking", "64 on 64, blocking", "leader killed", "leader frozen"]
 
 
 @pytest.mark.usefixtures("prefix")
@@ -41,17 +44,19 @@ def test_index_and_tutorial_show_the_program_and_the_output_of_the_readme():
     assert {block.text for block in BLOCKS} == {*README.values(), PYTHON}
 
 
-def table_rows(page):
-    lines = (ROOT / page).read_text().splitlines()
-    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line[:2] == "| "]
+def tables(page):
+    """Returns the rows of each table, by its first heading. A row maps its name to its cells."""
+    found = {}
+    for text in re.findall(r"(?m)(?:^\|.*\n)+", (ROOT / page).read_text()):
+        header, _, *rows = (re.split(r" *\| *", line)[1:-1] for line in text.splitlines())
+        found.setdefault(header[0], {}).update({name: cells for name, *cells in rows})
+    return found
 
 
-def test_table_has_the_figures_of_the_performance_page():
-    measured = {name: cells for name, *cells in table_rows("docs/reference/performance.md")}
-    _, *rows = table_rows("README.md")
-    for (_, tenure, sentinel, etcd), (source, value) in zip(rows, SOURCES, strict=True):
-        cells = [cell.split("; ")[value] for cell in measured[source]]
-        if sentinel:
-            assert (sentinel, tenure) == (cells[0], cells[-1])
-        else:
-            assert (tenure, etcd) == (cells[0], cells[1])
+def test_tables_have_the_figures_of_the_performance_page():
+    page, readme = tables("docs/reference/performance.md"), tables("README.md")
+    downtimes = [[cell.split("; ")[0] for cell in page["fault"][row]] for row in REDIS_SOURCES]
+    expected = [[module, sentinel] for sentinel, _, module in downtimes]
+    assert list(readme["Downtime of Redis"].values()) == expected
+    locks = page["lock pairs per second"] | page["time to the next grant, ms"]
+    assert list(readme["Locks on three servers"].values()) == [locks[row] for row in LOCK_SOURCES]
