@@ -34,7 +34,7 @@ from tenure._arguments.settings import client_settings, milliseconds, settings
 from tenure._base.deferred import call, check_function
 from tenure._base.paging import PAGE_SIZE, Listing
 from tenure._base.typing import Self, Unpack
-from tenure._core import releasing
+from tenure._core import current_owner, releasing
 from tenure._locks.election import LocksAndElections
 from tenure._locks.grant import BaseNode, LossTracker, keep_open, mark_closed
 from tenure._locks.once import tick_ms, to_datetime
@@ -42,7 +42,7 @@ from tenure._locks.shutdown import CLOSE_TIMEOUT_S, stop_work
 from tenure._locks.subscription import subscribe
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
-from tenure._runtime.threads import current_owner, now
+from tenure._runtime.threads import now
 from tenure.enums import EventKind, GateMode
 from tenure.errors import ClosedError, Error, ForkedError, LockTimeout, OperationTimeout
 from tenure.gate import Gate

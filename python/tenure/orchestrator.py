@@ -391,6 +391,9 @@ class Orchestrator(NonCopyable):
         self._runner: Runner | None = None
         self._declarations = Declarations(core)
 
+    def __repr__(self) -> str:
+        return f"<tenure.orchestrator.Orchestrator of {self._node or 'a simulation'}>"
+
     @overload
     def task(self, kind: str) -> Callable[[HandlerT], HandlerT]: ...
 

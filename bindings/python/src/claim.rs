@@ -85,23 +85,23 @@ impl Claim {
 /// even if a signal handler raises before the method's first statement.
 #[pyfunction]
 pub fn releasing<'py>(method: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    let decorated = ReleasingMethod { method: method.clone().unbind(), pops: false };
+    let decorated = ReleasingMethod { method: method.clone().unbind(), delegates: false };
     method.py().import("functools")?.call_method1("update_wrapper", (decorated, method))
 }
 
-/// Builds the `__exit__` method of a reusable lock. `pop(self)` removes and returns the grant of
-/// the innermost `with` block. If `pop` raises, it must have had no effect. The grant is released
-/// even if a signal handler interrupts `pop`.
+/// Builds the `__exit__` method of an object that wraps a lock object. `get_lock(self)` must be a
+/// native function, so that no signal handler runs before the lock's own `__exit__`.
 #[pyfunction]
-pub fn exit_method<'py>(pop: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    ReleasingMethod { method: pop.clone().unbind(), pops: true }.into_bound_py_any(pop.py())
+pub fn exit_method<'py>(get_lock: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    let method = ReleasingMethod { method: get_lock.clone().unbind(), delegates: true };
+    method.into_bound_py_any(get_lock.py())
 }
 
 /// A method created by [`releasing`] or [`exit_method`].
 #[pyclass(frozen, dict, weakref, module = "tenure._core")]
 pub struct ReleasingMethod {
     method: Py<PyAny>,
-    pops: bool,
+    delegates: bool,
 }
 
 #[pymethods]
@@ -126,16 +126,15 @@ impl ReleasingMethod {
     ) -> PyResult<Bound<'py, PyAny>> {
         let py = arguments.py();
         let (method, holder) = (self.method.bind(py), arguments.get_item(0)?);
-        if self.pops {
-            return pop_and_exit(method, &holder, &arguments.get_slice(1, arguments.len()));
+        if self.delegates {
+            let exc_info = arguments.get_slice(1, arguments.len());
+            return method.call1((holder,))?.call_method1(intern!(py, "__exit__"), exc_info);
         }
         method.call(arguments, named).inspect_err(|error| {
             // An error without a traceback means that the method never started because its
             // arguments were invalid. The locks are then kept.
-            if error.traceback(py).is_some() && !is_tenure_error(py, error) {
-                // The caller must see the method's own error, so an error from `release` is
-                // ignored.
-                drop(release(&holder));
+            if error.traceback(py).is_some() {
+                release_if_interrupted(&holder, error);
             }
         })
     }
@@ -143,27 +142,19 @@ impl ReleasingMethod {
 
 /// Number of times that an interrupted call is retried. One retry is not enough, because another
 /// signal may interrupt it.
-const INTERRUPT_RETRIES: usize = 8;
+pub const INTERRUPT_RETRIES: usize = 8;
 
-fn pop_and_exit<'py>(
-    pop: &Bound<'py, PyAny>,
-    lock: &Bound<'py, PyAny>,
-    exc_info: &Bound<'py, PyTuple>,
-) -> PyResult<Bound<'py, PyAny>> {
-    let py = pop.py();
-    let grant = pop.call1((lock,)).inspect_err(|error| {
-        if !is_tenure_error(py, error)
-            && let Some(grant) = (0..INTERRUPT_RETRIES).find_map(|_| pop.call1((lock,)).ok())
-        {
-            drop(release(&grant));
-        }
-    })?;
-    grant.call_method1(intern!(py, "__exit__"), exc_info)
+/// Releases the locks of `holder` in the background if `error` comes from a signal handler.
+pub fn release_if_interrupted(holder: &Bound<'_, PyAny>, error: &PyErr) {
+    if !is_tenure_error(holder.py(), error) {
+        // The caller must see `error`, so an error from `release` is ignored.
+        drop(release(holder));
+    }
 }
 
 /// Returns whether `error` is a `tenure.Error`. Such an error is the method's own result, not an
 /// interruption, so no cleanup is needed.
-fn is_tenure_error(py: Python<'_>, error: &PyErr) -> bool {
+pub fn is_tenure_error(py: Python<'_>, error: &PyErr) -> bool {
     let class = py.import("tenure.errors").and_then(|module| module.getattr("Error"));
     class.is_ok_and(|class| error.is_instance(py, &class))
 }
@@ -184,10 +175,6 @@ fn release(holder: &Bound<'_, PyAny>) -> PyResult<()> {
     if let Some(grant) = holder.getattr_opt("grant")? {
         return release(&grant);
     }
-    let (owner, token) = (holder.getattr("_owner")?, holder.getattr("_token")?);
-    if !holder.getattr("_released")?.is_truthy()? {
-        holder.setattr("_released", true)?;
-        owner.getattr("_core")?.call_method1("release_later", (holder.getattr("_key")?, token))?;
-    }
+    holder.call_method0("_release_unwatched")?;
     holder.call_method0("_mark_released").map(drop)
 }

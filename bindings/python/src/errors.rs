@@ -9,19 +9,23 @@ use pyo3::sync::PyOnceLock;
 use tenure::base::interrupt::{InterruptPoll, interruptible};
 use tenure::base::{Error, Result, Status};
 
-/// Returns `tenure.errors.from_status`.
+/// Returns an attribute of a module, which it imports unless `cached` has the attribute.
 ///
 /// `get_or_try_init` would take the GIL while it holds the cell. A daemon thread often gets its
 /// first error at exit, and would be parked there. The next error would then hang the main thread.
-fn from_status(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-    static CACHED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    if let Some(function) = CACHED.get(py) {
-        return Ok(function.bind(py).clone());
+pub fn imported<'a, 'py>(
+    py: Python<'py>,
+    cached: &'a PyOnceLock<Py<PyAny>>,
+    module: &str,
+    name: &str,
+) -> PyResult<&'a Bound<'py, PyAny>> {
+    loop {
+        if let Some(value) = cached.get(py) {
+            return Ok(value.bind(py));
+        }
+        // Fails only if another thread has stored the same value.
+        let _ = cached.set(py, py.import(module)?.getattr(name)?.unbind());
     }
-    let function = py.import("tenure.errors")?.getattr("from_status")?;
-    // Fails only if another thread has stored the same function.
-    let _ = CACHED.set(py, function.clone().unbind());
-    Ok(function)
 }
 
 /// Builds the Python exception for an error of the core.
@@ -31,7 +35,8 @@ pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
 
 /// Like [`raise`], but also sets the exception's `reason` attribute.
 pub fn raise_with_reason(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
-    let built = from_status(py).and_then(|f| {
+    static FROM_STATUS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let built = imported(py, &FROM_STATUS, "tenure.errors", "from_status").and_then(|f| {
         f.call1((
             error.status() as i32,
             error.message(),

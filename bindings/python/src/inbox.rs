@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicI64, AtomicPtr, AtomicU64, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use pyo3::exceptions::PyImportError;
+use pyo3::exceptions::{PyBaseException, PyImportError};
 use pyo3::ffi;
 use pyo3::prelude::*;
 use tenure::base::Error;
@@ -22,7 +22,8 @@ use tenure::base::sync::lock;
 use tenure::node::Event;
 use tenure::orchestrator::TaskContext;
 
-use crate::claim::UnclaimedGrants;
+use crate::claim::{Claim, UnclaimedGrants};
+use crate::errors::raise;
 use crate::host_request::HostRequest;
 
 /// Capacity of the log queue. Further records are dropped and counted.
@@ -33,6 +34,19 @@ pub enum OperationOutcome {
     Granted(UnclaimedGrants),
     Released,
     Failed(Error),
+}
+
+/// The granted locks and the exception.
+pub type OutcomeFields = (Option<Claim>, Option<Py<PyBaseException>>);
+
+impl OperationOutcome {
+    pub fn into_fields(self, py: Python<'_>) -> OutcomeFields {
+        match self {
+            OperationOutcome::Granted(unclaimed) => (Some(Claim::new(unclaimed)), None),
+            OperationOutcome::Released => (None, None),
+            OperationOutcome::Failed(error) => (None, Some(raise(py, &error).into_value(py))),
+        }
+    }
 }
 
 pub enum InboxItem {

@@ -5,12 +5,15 @@
 //! threads never enter the interpreter. They put results and events in the inbox: see `inbox`.
 
 mod args;
+mod caller;
 mod catalog;
 mod claim;
 mod errors;
 mod fence;
 mod fork_safe;
 mod gate;
+mod grant;
+mod grant_table;
 mod granter;
 mod group_permit;
 mod groups;
@@ -19,7 +22,9 @@ mod host_calls;
 mod host_request;
 mod inbox;
 mod json;
+mod lock;
 mod log;
+mod loop_inbox;
 mod node;
 mod orchestrator;
 mod plug;
@@ -51,6 +56,8 @@ use crate::inbox::{InboxItem, OperationOutcome};
 #[pymodule(gil_used = false)]
 mod _core {
     #[pymodule_export]
+    use super::caller::{current_owner, greenlets, next_owner};
+    #[pymodule_export]
     use super::catalog::{
         Catalog, CatalogChange, CatalogLease, CatalogObject, CatalogPlug, CheckPlug,
     };
@@ -60,6 +67,8 @@ mod _core {
     use super::fence::{EpochFence, EpochPass, admit_epoch, read_epoch};
     #[pymodule_export]
     use super::gate::{Gate, HeartbeatReceiver, Permit, SharedGate, Verdict};
+    #[pymodule_export]
+    use super::grant::{GrantState, latest_grant};
     #[pymodule_export]
     use super::granter::Granter;
     #[pymodule_export]
@@ -71,6 +80,10 @@ mod _core {
     #[pymodule_export]
     use super::host_request::HostRequest;
     #[pymodule_export]
+    use super::lock::LockState;
+    #[pymodule_export]
+    use super::loop_inbox::LoopInbox;
+    #[pymodule_export]
     use super::node::Node;
     #[pymodule_export]
     use super::orchestrator::{Orchestrator, Pacing, Simulation, Task, due_tick};
@@ -79,7 +92,7 @@ mod _core {
     #[pymodule_export]
     use super::replica::Replica;
     #[pymodule_export]
-    use super::session::{Session, check_lock_options};
+    use super::session::Session;
     #[pymodule_export]
     use super::shards::Shards;
     #[pymodule_export]
@@ -153,15 +166,10 @@ fn inbox_take(py: Python<'_>, timeout: f64) -> PyResult<Option<Vec<Bound<'_, PyT
 
 fn convert(py: Python<'_>, item: InboxItem) -> PyResult<Bound<'_, PyTuple>> {
     match item {
-        InboxItem::Done { tag, outcome } => match outcome {
-            OperationOutcome::Granted(unclaimed) => {
-                ("done", tag, claim::Claim::new(unclaimed), py.None()).into_pyobject(py)
-            }
-            OperationOutcome::Released => ("done", tag, py.None(), py.None()).into_pyobject(py),
-            OperationOutcome::Failed(error) => {
-                ("done", tag, py.None(), raise(py, &error).into_value(py)).into_pyobject(py)
-            }
-        },
+        InboxItem::Done { tag, outcome } => {
+            let (claim, error) = outcome.into_fields(py);
+            ("done", tag, claim, error).into_pyobject(py)
+        }
         InboxItem::Event { node, event } => {
             ("event", node, node::event_fields(py, &event)?).into_pyobject(py)
         }

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use tenure::base::{Error, Key, Result, Status, Token};
@@ -14,7 +13,9 @@ use crate::args;
 use crate::claim::{UnclaimedGrants, assign_tokens};
 use crate::errors::{gets_signals, guard, raise};
 use crate::fork_safe::ForkSafe;
-use crate::inbox::{self, InboxItem, OperationOutcome};
+use crate::grant_table::GrantTable;
+use crate::inbox::OperationOutcome;
+use crate::loop_inbox::{LoopInbox, recipient};
 
 /// Interval at which a waiting call checks for signals, such as Ctrl-C.
 pub const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,12 +31,14 @@ pub struct Session {
     inner: ForkSafe<node::Session>,
     node: ForkSafe<node::Node>,
     /// Whether calls may block.
-    may_block: bool,
+    pub may_block: bool,
+    pub grants: GrantTable,
 }
 
 impl Session {
     pub fn new(inner: node::Session, node: node::Node, may_block: bool) -> Session {
-        Session { inner: ForkSafe::new(inner), node: ForkSafe::new(node), may_block }
+        let (inner, node) = (ForkSafe::new(inner), ForkSafe::new(node));
+        Session { inner, node, may_block, grants: GrantTable::default() }
     }
 
     /// Exposes the session as a lock service, which can guard an orchestrator's runs.
@@ -46,7 +49,7 @@ impl Session {
     /// Runs a call into the core, and releases the GIL if the call may block. Calls on an in-memory
     /// node keep the GIL, because they are too short for other threads to gain from releasing the
     /// GIL.
-    fn call<T: Send>(
+    pub fn call<T: Send>(
         &self,
         py: Python<'_>,
         f: impl FnOnce(&node::Session) -> Result<T> + Send,
@@ -72,30 +75,18 @@ impl Session {
         self.call(py, |s| s.submit_acquire_all(&names, options, timeout, done))
     }
 
-    /// Waits up to the request timeout for the session to open. Errors are ignored here, because
-    /// the next call on the session reports them.
-    fn wait_until_open(&self, py: Python<'_>) -> PyResult<()> {
-        if !self.may_block || self.inner.get(py)?.id().0 != 0 {
-            return Ok(());
-        }
-        self.call(py, |s| {
-            drop(s.wait_ready(s.request_timeout()));
-            Ok(())
-        })
-    }
-
     /// Requests locks and waits for them, checking periodically for signals. If a signal handler
     /// raises, the request is cancelled and any locks granted in the meantime are released.
-    fn wait(
+    pub fn wait(
         &self,
         py: Python<'_>,
         keys: Vec<Key>,
         options: &LockOptions,
         timeout: Option<Duration>,
-        grant: Option<&Bound<'_, PyAny>>,
+        submitted: impl FnOnce(node::AcquireId),
     ) -> PyResult<u64> {
         if timeout == Some(Duration::ZERO) {
-            self.wait_until_open(py)?;
+            self.ready(py)?;
         }
         let session = self.inner.get(py)?;
         let slot = Arc::new(GrantSlot::default());
@@ -105,15 +96,7 @@ impl Session {
         });
         let started = Instant::now();
         let op = self.submit(py, &keys, options, timeout, done)?;
-        if let Some(grant) = grant {
-            // `Lock.cancel` sets `_cancelled` and then reads `_request`. This code sets `_request`
-            // and then reads `_cancelled`. In a race, at least one side therefore sees the other's
-            // write and cancels the request.
-            grant.setattr(intern!(py, "_request"), op.0)?;
-            if grant.getattr(intern!(py, "_cancelled"))?.is_truthy()? {
-                session.cancel(op);
-            }
-        }
+        submitted(op);
         let timeout = session.local_timeout(timeout);
         let mut max_slice = SIGNAL_CHECK_INTERVAL;
         loop {
@@ -145,32 +128,6 @@ impl Session {
         }
     }
 
-    /// Waits for a lock and returns its token.
-    fn acquire_token(
-        &self,
-        py: Python<'_>,
-        key: Key,
-        options: &LockOptions,
-        timeout: Option<Duration>,
-        grant: Option<&Bound<'_, PyAny>>,
-    ) -> PyResult<u64> {
-        if self.may_block {
-            // Use a single request, which Ctrl-C can cancel.
-            return self.wait(py, vec![key], options, timeout, grant);
-        }
-        // Fast path: most locks are free, and acquiring one involves no other thread.
-        let attempt = self.call(py, |s| match s.try_acquire_token(key.as_bytes(), options) {
-            Ok(token) => Ok(Ok(token.0)),
-            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(Err(e)),
-            Err(e) => Err(e),
-        })?;
-        match attempt {
-            Ok(token) => Ok(token),
-            Err(e) if timeout == Some(Duration::ZERO) => Err(self.not_acquired(py, &[key], e)),
-            Err(_) => self.wait(py, vec![key], options, timeout, grant),
-        }
-    }
-
     /// Builds the exception for a failed acquisition. A busy lock is reported as a timeout even if
     /// the caller did not wait, because that is what callers of `acquire` expect.
     fn not_acquired(&self, py: Python<'_>, keys: &[Key], error: Error) -> PyErr {
@@ -179,6 +136,40 @@ impl Session {
                 raise(py, &py.detach(|| self.inner.timeout_error(keys, true)))
             }
             _ => raise(py, &error),
+        }
+    }
+
+    /// Acquires a lock if it is available, and returns its token.
+    pub fn try_acquire(
+        &self,
+        py: Python<'_>,
+        name: &[u8],
+        options: &LockOptions,
+    ) -> PyResult<Option<Token>> {
+        let token = self.call(py, |s| match s.try_acquire_token(name, options) {
+            Ok(token) => Ok(Some(token)),
+            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(None),
+            Err(e) => Err(e),
+        })?;
+        if self.may_block
+            && let Some(token) = token
+            && let Err(signal) = py.check_signals()
+        {
+            // Ctrl-C arrived during the call, so the caller will never see this lock.
+            self.release_in_background(name, token);
+            return Err(signal);
+        }
+        Ok(token)
+    }
+
+    pub fn is_held(&self, name: &[u8], token: Token) -> bool {
+        self.inner.check().is_ok_and(|session| session.is_held(name, token))
+    }
+
+    /// Releases a lock and discards the result. Does nothing in a forked child.
+    pub fn release_in_background(&self, name: &[u8], token: Token) {
+        if let Ok(session) = self.inner.check() {
+            session.release_later(name, token);
         }
     }
 }
@@ -200,54 +191,15 @@ impl Session {
         Ok(self.inner.get(py)?.id().0)
     }
 
-    /// Acquires a lock if it is free, and stores the token in `grant`. Returns whether it
-    /// succeeded.
-    fn try_acquire(
-        &self,
-        py: Python<'_>,
-        key: &Bound<'_, PyAny>,
-        ttl: &Bound<'_, PyAny>,
-        options: &Bound<'_, PyDict>,
-        owner: u64,
-        grant: &Bound<'_, PyAny>,
-    ) -> PyResult<bool> {
-        let name = args::bytes("key", key)?;
-        let options = args::lock_options(ttl, options, owner)?;
-        let token = self.call(py, |s| match s.try_acquire_token(name, &options) {
-            Ok(token) => Ok(token.0),
-            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => Ok(0),
-            Err(e) => Err(e),
-        })?;
-        if self.may_block
-            && token != 0
-            && let Err(signal) = py.check_signals()
-        {
-            // Ctrl-C arrived during the call, so the caller will never see this lock.
-            self.inner.get(py)?.release_later(name, Token(token));
-            return Err(signal);
-        }
-        if token != 0 {
-            grant.setattr(intern!(py, "_token"), token)?;
-        }
-        Ok(token != 0)
+    /// Returns the grant objects that have not been released.
+    #[pyo3(name = "grants")]
+    fn all_grants<'py>(&self, py: Python<'py>) -> Vec<Bound<'py, PyAny>> {
+        self.grants.all(py)
     }
 
-    /// Waits for a lock and stores the token in `grant`.
-    fn acquire(
-        &self,
-        key: &Bound<'_, PyAny>,
-        ttl: &Bound<'_, PyAny>,
-        timeout: &Bound<'_, PyAny>,
-        options: &Bound<'_, PyDict>,
-        owner: u64,
-        grant: &Bound<'_, PyAny>,
-    ) -> PyResult<()> {
-        let py = ttl.py();
-        let key = args::key(key)?;
-        let (options, timeout) =
-            (args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
-        let token = self.acquire_token(py, key, &options, timeout, Some(grant))?;
-        grant.setattr(intern!(py, "_token"), token)
+    /// Forgets the grant objects, so that they no longer keep their owner alive.
+    fn unpin_grants(&self) {
+        self.grants.clear();
     }
 
     /// Acquires several locks atomically and stores their tokens in `grants`.
@@ -264,7 +216,7 @@ impl Session {
         let keys = args::keys(keys)?;
         let options = args::multi_lock_options(&keys, ttl, options, owner)?;
         let timeout = args::timeout(timeout)?;
-        assign_tokens(grants, self.wait(py, keys, &options, timeout, None)?)
+        assign_tokens(grants, self.wait(py, keys, &options, timeout, |_| ())?)
     }
 
     /// Builds the timeout exception for `keys`, without querying their holders.
@@ -277,13 +229,21 @@ impl Session {
         Ok(raise(py, &error).into_value(py).into_bound(py).into_any())
     }
 
-    /// Waits up to the request timeout for the session to open.
+    /// Waits up to the request timeout for the session to open. Errors are ignored here, because
+    /// the next call on the session reports them.
     fn ready(&self, py: Python<'_>) -> PyResult<()> {
-        self.wait_until_open(py)
+        if !self.may_block || self.inner.get(py)?.id().0 != 0 {
+            return Ok(());
+        }
+        self.call(py, |s| {
+            drop(s.wait_ready(s.request_timeout()));
+            Ok(())
+        })
     }
 
-    /// Requests locks without blocking. The result is delivered to the inbox with `tag`. Returns a
-    /// request ID for `cancel`.
+    /// Requests locks without blocking. The result is delivered with `tag` to `inbox`, or else to
+    /// the process's inbox. Returns a request ID for `cancel`.
+    #[allow(clippy::too_many_arguments)]
     fn submit_acquire(
         &self,
         tag: u64,
@@ -292,80 +252,48 @@ impl Session {
         timeout: &Bound<'_, PyAny>,
         options: &Bound<'_, PyDict>,
         owner: u64,
+        inbox: Option<&LoopInbox>,
     ) -> PyResult<u64> {
         let py = ttl.py();
         let keys = args::keys(keys)?;
         let options = args::multi_lock_options(&keys, ttl, options, owner)?;
         let timeout = args::timeout(timeout)?;
         let (session, names) = (self.inner.get(py)?.clone(), keys.clone());
-        let done: TokenCallback = Box::new(move |result| {
-            let outcome = match result {
-                Ok(first) => {
-                    OperationOutcome::Granted(UnclaimedGrants { session, keys: names, first })
-                }
-                Err(e) => OperationOutcome::Failed(e),
-            };
-            inbox::push(InboxItem::Done { tag, outcome });
+        let deliver = recipient(inbox, tag);
+        let done = Box::new(move |result: Result<Token>| {
+            deliver(result.map_or_else(OperationOutcome::Failed, |first| {
+                OperationOutcome::Granted(UnclaimedGrants { session, keys: names, first })
+            }));
         });
-        Ok(self.submit(py, &keys, &options, timeout, done)?.0)
+        let names: Vec<&[u8]> = keys.iter().map(Key::as_bytes).collect();
+        Ok(self.call(py, |s| s.submit_acquire_all(&names, &options, timeout, done))?.0)
     }
 
-    /// Releases a lock without blocking. The result is delivered to the inbox with `tag`.
+    /// Releases a lock without blocking. The result is delivered as by `submit_acquire`.
     fn submit_release(
         &self,
-        py: Python<'_>,
         tag: u64,
         key: &Bound<'_, PyAny>,
         token: u64,
+        inbox: Option<&LoopInbox>,
     ) -> PyResult<()> {
-        let key = args::key(key)?;
+        let (name, deliver) = (args::bytes("key", key)?, recipient(inbox, tag));
         let done = Box::new(move |result: Result<()>| {
-            let outcome =
-                result.map_or_else(OperationOutcome::Failed, |()| OperationOutcome::Released);
-            inbox::push(InboxItem::Done { tag, outcome });
+            deliver(result.map_or_else(OperationOutcome::Failed, |()| OperationOutcome::Released));
         });
-        self.call(py, |s| s.submit_release(key.as_bytes(), Token(token), done).map(|_| ()))
+        self.call(key.py(), |s| s.submit_release(name, Token(token), done))
     }
 
-    /// Cancels a submitted request. Returns false if it has already completed.
-    fn cancel(&self, py: Python<'_>, op: u64) -> PyResult<bool> {
-        self.call(py, |s| Ok(s.cancel(node::AcquireId(op))))
-    }
-
-    /// Releases a grant and marks it as released. If the grant is already marked, does nothing and
-    /// returns false. After [`Status::Unavailable`] the release is retried in the background.
-    fn release(
-        &self,
-        py: Python<'_>,
-        key: &Bound<'_, PyAny>,
-        token: u64,
-        grant: &Bound<'_, PyAny>,
-    ) -> PyResult<bool> {
-        let (name, flag) = (args::bytes("key", key)?, intern!(py, "_released"));
-        if grant.getattr(flag)?.is_truthy()? {
-            return Ok(false);
+    /// Cancels a submitted request, unless it has completed. Does nothing in a forked child.
+    pub fn cancel(&self, op: u64) {
+        if let Ok(session) = self.inner.check() {
+            session.cancel(node::AcquireId(op));
         }
-        // Set the flag before other threads can run. Nested re-entrant grants share a token, so a
-        // concurrent second release would undo the outer acquisition.
-        grant.setattr(flag, true)?;
-        let mut is_released = false;
-        let result = self.call(py, |s| {
-            let result = s.release(name, Token(token));
-            is_released = !matches!(&result, Err(e) if e.status() != Status::Unavailable);
-            result
-        });
-        if !is_released {
-            grant.setattr(flag, false)?;
-        }
-        result.map(|()| true)
     }
 
     /// Releases a lock in the background and discards the result. Does nothing in a forked child.
-    fn release_later(&self, py: Python<'_>, key: &Bound<'_, PyAny>, token: u64) -> PyResult<()> {
-        let name = args::bytes("key", key)?;
-        if let Ok(session) = self.inner.get(py) {
-            session.release_later(name, Token(token));
-        }
+    fn release_later(&self, key: &Bound<'_, PyAny>, token: u64) -> PyResult<()> {
+        self.release_in_background(args::bytes("key", key)?, Token(token));
         Ok(())
     }
 
@@ -530,17 +458,6 @@ impl Session {
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.call(py, node::Session::close)
     }
-}
-
-/// Validates the arguments of a lock without acquiring it.
-#[pyfunction]
-pub fn check_lock_options(
-    key: &Bound<'_, PyAny>,
-    ttl: &Bound<'_, PyAny>,
-    options: &Bound<'_, PyDict>,
-) -> PyResult<()> {
-    args::key(key)?;
-    args::lock_options(ttl, options, 0).map(drop)
 }
 
 /// The fields of `Waiter`, in declaration order.

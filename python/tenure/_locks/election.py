@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import operator
 import threading
 import time
 from collections.abc import Callable
@@ -32,7 +33,7 @@ from tenure.errors import (
     OperationTimeout,
     UnavailableError,
 )
-from tenure.types import DEFAULT_TTL, Duration, Key, Leader, LockOptions
+from tenure.types import DEFAULT_TTL, Duration, Key, Leader
 from tenure.watch import LeaderWatch
 
 LEADERSHIP_LOST_ERRORS = (ClosedError, ExpiredError, FencedError, NotHolderError)
@@ -128,6 +129,9 @@ class Leadership(NonCopyable):
     def __exit__(self, *exc_info: Any) -> None:
         self.grant.__exit__(*exc_info)
 
+    def __repr__(self) -> str:
+        return f"<tenure.Leadership {self.grant.key!r} token={self.token}>"
+
 
 class Election(NonCopyable):
     """Leader election. The holder of the lock with the election's name is the leader.
@@ -150,9 +154,9 @@ class Election(NonCopyable):
         observers. Raises the same exceptions as ``Node.acquire``.
         """
         metadata = self._value if value is None else value
-        grant = Grant(self._owner, self._name, 0, self._ttl)
+        grant = Grant(self._owner, self._name, self._ttl, {"metadata": metadata})
         try:
-            self._owner._acquire(grant, timeout, {"metadata": metadata})
+            grant._acquire(timeout)
             return Leadership(grant)
         except BaseException:
             grant._release_later()
@@ -183,14 +187,10 @@ class Election(NonCopyable):
 
         with at_sigterm(terminated.set):
             while not stopping():
-                grant = Grant(self._owner, self._name, 0, self._ttl)
-                grant._in_block = True
-                options: LockOptions = {"metadata": self._value}
+                grant = self._block_grant()
                 try:
                     try:
-                        elected = waiting.acquire(
-                            self._owner._core, [grant], self._ttl, None, options, 0, stopping
-                        )
+                        elected = waiting.acquire(self._owner._core, [grant], None, stopping)
                     except RETRYABLE_CAMPAIGN_ERRORS as error:
                         log(logging.WARNING, "cannot campaign for %r: %s", self._name, error)
                         _back_off(stopping)
@@ -241,18 +241,25 @@ class Election(NonCopyable):
         """
         return LeaderWatch(self._owner.watch(self._name))
 
+    def _block_grant(self) -> Grant:
+        """Returns a grant for whose work a shutdown waits."""
+        grant = Grant(self._owner, self._name, self._ttl, self._lock._options)
+        grant._in_block = True
+        return grant
+
     def __enter__(self) -> Leadership:
-        grant = self._lock.__enter__()
+        grant = self._block_grant()
         try:
+            self._lock._acquire_grant(grant, None)
             return Leadership(grant)
         except BaseException:
-            self._lock._pop()._release_later()
+            self._lock._discard(grant)
             raise
 
-    def _pop(self) -> Grant:
-        return self._lock._pop()
+    __exit__ = exit_method(operator.attrgetter("_lock"))
 
-    __exit__ = exit_method(_pop)
+    def __repr__(self) -> str:
+        return f"<tenure.Election {self._name!r}>"
 
 
 class Candidate(NonCopyable):

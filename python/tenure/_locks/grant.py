@@ -2,7 +2,8 @@
 
 A grant is *released* if its holder gives it up, and *lost* if it ends in any other way, such as by
 expiry. A grant object is created before its lock is requested. Its ``_token`` is 0 until the lock
-is granted.
+is granted. Its state, and what a successful acquisition or release does, is in the native base
+class.
 
 The *core* is the native extension, ``tenure._core``. The *inbox thread* is the Python thread that
 delivers the core's results and events; see ``tenure._runtime.inbox``.
@@ -23,18 +24,22 @@ from types import TracebackType
 from tenure import _core
 from tenure._base.deferred import call, check_function
 from tenure._base.noncopyable import NonCopyable, public_name
-from tenure._core import releasing
+from tenure._core import current_owner, releasing
+from tenure._locks import waiting
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
-from tenure._runtime.threads import Flag, current_owner, seconds
+from tenure._runtime.threads import Flag, seconds
 from tenure.enums import LossReason
 from tenure.errors import (
+    CancelledError,
     ClosedError,
     Error,
     ExpiredError,
     ForkedError,
     LeaseError,
+    LockTimeout,
     NotHolderError,
+    OperationTimeout,
     UnavailableError,
 )
 from tenure.types import Duration, Key
@@ -61,11 +66,7 @@ class BaseNode(NonCopyable):
 
 
 _roots: dict[object, object] = {}
-"""Keeps nodes and sessions reachable while they hold locks or run services.
-
-Finalizing a node or session closes it, which would end its grants. Finalizers in a reference
-cycle run in any order, so a reference from the grant alone would not keep the node or session open.
-"""
+"""Keeps services and their nodes reachable. The core does the same for the owners of grants."""
 
 
 def keep_open(node: BaseNode, service: object) -> None:
@@ -87,34 +88,18 @@ class GrantOwner(NonCopyable):
     _node: BaseNode
     _closed: bool
     _closing: bool = False
-    _grants: dict[weakref.ref[BaseGrant], BaseGrant | None]
-    """Unreleased grants, oldest first, keyed by weak reference.
-
-    A value is normally ``None``. If the application drops a grant without releasing it, the value
-    becomes the grant itself. That reference keeps the grant alive for ``release(key)``.
-    """
-
     _dropped_losses: deque[tuple[bytes, int]]
     """Key and user of recently lost grants whose objects are gone, for ``release(key)``."""
 
     def _init_grants(self) -> None:
-        self._grants = {}
         self._dropped_losses = deque(maxlen=_MAX_RECENT_LOSSES)
+        _owners[weakref.ref(self, _owners.pop)] = None
 
     def _is_closing(self) -> bool:
         return self._closing or self._node._closing
 
-    def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
-        """Returns the unreleased grants, oldest first: all of them, or those of ``key``."""
-        encoded_key = None if key is None else _encoded(key)
-        return [
-            grant
-            for ref in self._grants.copy()
-            if (grant := ref()) is not None
-            and grant._token
-            and not grant._released
-            and (encoded_key is None or _encoded(grant._key) == encoded_key)
-        ]
+    def _unreleased(self) -> list[BaseGrant]:
+        return [grant for grant in self._core.grants() if not grant._released]
 
     def _releasable(self, key: Key, owner_id: int) -> BaseGrant:
         """Returns the grant of ``key`` that the thread or task ``owner_id`` means to release.
@@ -122,22 +107,32 @@ class GrantOwner(NonCopyable):
         The caller's own grant comes first even if it is lost. Otherwise a late release would free
         the lock of the next holder.
         """
-        grants = self._unreleased(key)[::-1]
-        for grant in grants:
-            if (grant._owner_id or grant._user) == owner_id:
-                return grant
-        with contextlib.suppress(ValueError):
-            self._dropped_losses.remove((_encoded(key), owner_id))
-            raise NotHolderError(f"cannot release lock {key!r}: it was lost", key=key)
-        for grant in grants:
-            if not grant._owner_id:
-                return grant
-        raise NotHolderError(f"cannot release lock {key!r}: the caller does not hold it", key=key)
+        grant: BaseGrant | None = _core.latest_grant(self._core, key, owner_id)
+        if grant is None:
+            with contextlib.suppress(ValueError):
+                self._dropped_losses.remove((_encoded(key), owner_id))
+                raise NotHolderError(f"cannot release lock {key!r}: it was lost", key=key)
+            grant = _core.latest_grant(self._core, key, None)
+        if grant is None:
+            raise not_held(key)
+        return grant
 
     def _unpin_grants(self) -> None:
-        for ref in self._grants.copy():
-            self._grants.pop(ref, None)
-            _roots.pop(ref, None)
+        self._core.unpin_grants()
+
+
+_owners: dict[weakref.ref[GrantOwner], None] = {}
+"""A weak set that, unlike ``WeakSet``, can be read while another thread adds to it."""
+
+
+def grant_owners() -> list[GrantOwner]:
+    """Returns the nodes and sessions of this process."""
+    return [owner for ref in _owners.copy() if (owner := ref()) is not None]
+
+
+def not_held(key: Key) -> NotHolderError:
+    """Returns the exception for a release by a caller that has no grant."""
+    return NotHolderError(f"cannot release lock {key!r}: the caller does not hold it", key=key)
 
 
 def _encoded(key: Key) -> bytes:
@@ -195,19 +190,20 @@ class LossTracker:
 
     def _forget_old_losses(self) -> None:
         """Keeps the latest losses, and those that the application can still ask about."""
-        grants = [ref() for ref in _roots.copy() if isinstance(ref, weakref.ref)]
-        kept = {grant._token for grant in grants if grant is not None}
+        owners = grant_owners()
+        grants = [grant for owner in owners for grant in owner._core.grants()]
+        kept = {grant._token for grant in grants}
         kept.update(list(self._recent)[-_MAX_RECENT_LOSSES:])
         self._recent = {token: why for token, why in self._recent.items() if token in kept}
         # The next pass comes only after enough losses to pay for it.
-        self._capacity = len(self._recent) + max(len(grants), _MAX_RECENT_LOSSES)
+        self._capacity = len(self._recent) + max(len(owners) + len(grants), _MAX_RECENT_LOSSES)
 
     def close(self) -> None:
         """Reports every watched grant as lost. Call it on the inbox thread."""
         self._closed = True
         watchers, self._watchers = self._watchers, {}
-        for waiting in watchers.values():
-            for lost in waiting:
+        for events in watchers.values():
+            for lost in events:
                 lost._set("closed")
 
 
@@ -299,7 +295,7 @@ class Lost(NonCopyable):
                 )
             )
             try:
-                self._owner._core.submit_release(tag, self._key, self._token)
+                self._owner._core.submit_release(tag, self._key, self._token, None)
             except Error:
                 inbox().forget(tag)
                 self._set(
@@ -339,47 +335,17 @@ class Lost(NonCopyable):
         if self._watching:
             self._owner._node._losses.unwatch(self._token, self)
 
+    def __repr__(self) -> str:
+        return f"<tenure.Lost {self._key!r} token={self._token}>"
 
-class BaseGrant(NonCopyable):
+
+class BaseGrant(_core.GrantState, NonCopyable):
     """Base class of ``tenure.Grant`` and ``tenure.aio.Grant``."""
 
-    __slots__ = (
-        "__weakref__",
-        "_cancelled",
-        "_in_block",
-        "_key",
-        "_lost",
-        "_owner",
-        "_owner_id",
-        "_ref",
-        "_released",
-        "_request",
-        "_token",
-        "_ttl",
-        "_user",
-    )
+    __slots__ = ()
 
-    def __init__(
-        self, owner: GrantOwner, key: Key, token: int, ttl: Duration, owner_id: int = 0
-    ) -> None:
-        self._owner = owner
-        self._key = key
-        self._token = token
-        self._ttl = ttl
-        # The thread or task that owns a re-entrant grant, otherwise 0.
-        self._owner_id = owner_id
-        # The thread or task that acquired the grant, or that last entered its `with` block.
-        self._user = self._caller()
-        self._in_block = False
-        # While the grant is being acquired, `Lock.cancel` sets `_cancelled` and cancels the core
-        # request whose ID is `_request` (0 if none has been submitted).
-        self._request = 0
-        self._cancelled = False
-        self._lost: Lost | None = None
-        self._ref = ref = weakref.ref(self)
-        self._released = False
-        owner._grants[ref] = None
-        _roots[ref] = owner
+    _owner: GrantOwner
+    _lost: Lost | None
 
     def _caller(self) -> int:
         return current_owner()
@@ -430,10 +396,27 @@ class BaseGrant(NonCopyable):
         return self._lost_event()
 
     def _lost_event(self) -> Lost:
-        if self._lost is None:
-            self._lost = Lost(self._owner, self._key, self._token)
-            self._lost._released = self._released
-        return self._lost
+        if (lost := self._lost) is None:
+            lost = self._attach(Lost(self._owner, self._key, self._token))
+            lost._released = self._released
+        return lost
+
+    def _wait_cooperatively(self, timeout: Duration | None) -> None:
+        """Called by the core to wait for the lock while other greenlets run."""
+        if not waiting.acquire(self._owner._core, [self], timeout, lambda: self._cancelled):
+            raise self._cancellation()
+
+    def _cancellation(self) -> CancelledError:
+        message = f"cannot acquire lock {self._key!r}: the request was cancelled"
+        return CancelledError(message, key=self._key)
+
+    def _acquire_error(self, error: Error) -> Error:
+        """Returns the exception that the caller of a failed acquisition gets."""
+        if isinstance(error, OperationTimeout):
+            return LockTimeout._from(error, self._key)
+        if self._cancelled and isinstance(error, CancelledError):
+            return self._cancellation()
+        return error
 
     def _loss_reason(self) -> LossReason | None:
         """Returns why the lock was lost, if that is known. Never blocks."""
@@ -510,10 +493,6 @@ class BaseGrant(NonCopyable):
             self._lost._mark_released()
         self._unpin()
 
-    def _unpin(self) -> None:
-        self._owner._grants.pop(self._ref, None)
-        _roots.pop(self._ref, None)
-
     def _forget_lost(self) -> None:
         if not self._released:
             self._owner._dropped_losses.append((_encoded(self._key), self._user))
@@ -521,32 +500,25 @@ class BaseGrant(NonCopyable):
 
     def _release_later(self) -> None:
         """Releases the lock, if it was granted, without waiting for the result."""
-        if self._token and not self._released:
-            self._released = True
-            self._owner._core.release_later(self._key, self._token)
+        self._release_unwatched()
         self._mark_released()
 
     def __repr__(self) -> str:
         return f"<{public_name(type(self))} {self._key!r} token={self._token}>"
 
-    def __del__(self, _is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
-        # `_released` is missing if the constructor was interrupted.
-        if not hasattr(self, "_released") or _is_finalizing():
-            return
-        self._unpin()
+    __del__ = _core.GrantState._finalize
+
+    def _dropped(self, _is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        """Called by the finalizer if the grant has not been released."""
         owner = self._owner
-        if self._released or not self._token or owner._closed or owner._node._closed:
+        if _is_finalizing() or owner._closed or owner._node._closed:
             return
         # A lost grant needs no warning. In a forked child every inherited grant counts as lost,
         # because it belongs to the parent.
         if self._loss_reason() is not None:
             self._forget_lost()
             return
-        # Resurrect the grant, so that its session stays open and `release(key)` finds it. The
-        # collector has already cleared the old weak reference.
-        self._ref = ref = weakref.ref(self)
-        owner._grants[ref] = self
-        _roots[ref] = owner
+        self._keep()
         lost = self._lost_event()
         lost._callbacks.append(lambda _: self._forget_lost())
         if not lost._watching:
@@ -578,7 +550,7 @@ class Grant(BaseGrant):
         also raises ``NotHolderError``, and has no effect. After an ``UnavailableError`` the node
         retries the release in the background.
         """
-        release_grant(self)
+        self._release()
 
     def renew(self, *, ttl: Duration | None = None) -> float:
         """Extends the grant to ``ttl`` from now and returns the remaining seconds.
@@ -619,33 +591,6 @@ class Grant(BaseGrant):
         """
         self._exit_block(error)
 
-    def _exit_block(self, error: BaseException | None) -> None:
-        """Releases the lock at the end of a ``with`` block.
-
-        If the block raised ``error``, a failure of the release is suppressed.
-        """
-        if self._released:
-            return
-        try:
-            release_grant(self)
-        except Error:
-            self._mark_released()
-            if error is None:
-                raise
-
-
-def release_grant(grant: BaseGrant) -> None:
-    """Releases a blocking or asyncio grant, and waits until the release is acknowledged."""
-    loss = grant._loss_reason()
-    try:
-        first = grant._owner._core.release(grant._key, grant._token, grant)
-    except Error as error:
-        grant._finish_release(loss, error)
-    else:
-        if not first:
-            raise grant._already_released("release")
-        grant._finish_release(loss, None)
-
 
 class Grants(tuple[Grant, ...]):
     """Tuple of grants that were acquired atomically. Leaving a ``with`` block releases them all."""
@@ -658,7 +603,7 @@ class Grants(tuple[Grant, ...]):
         first_error: Error | None = None
         for grant in self:
             try:
-                release_grant(grant)
+                grant._release()
             except Error as error:
                 first_error = first_error or error
         if first_error is not None:

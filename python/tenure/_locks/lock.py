@@ -11,18 +11,17 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Iterable
-from typing import Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Generic, ParamSpec, TypeVar
 
+from tenure import _core
 from tenure._arguments.help import LOCK_OPTIONS, with_options
 from tenure._base.deferred import check_function, check_result
 from tenure._base.noncopyable import NonCopyable, public_name
 from tenure._base.typing import Unpack
-from tenure._core import check_lock_options, exit_method
+from tenure._core import current_owner, greenlets
 from tenure._locks import waiting
-from tenure._locks.grant import BaseGrant, Grant, GrantOwner, Grants, release_grant
-from tenure._runtime.threads import current_owner, greenlets
+from tenure._locks.grant import BaseGrant, Grant, GrantOwner, Grants, not_held
 from tenure.errors import (
-    CancelledError,
     InvalidArgumentError,
     LockTimeout,
     NotHolderError,
@@ -45,10 +44,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _owner_id(options: LockOptions) -> int:
-    return current_owner() if options.get("reentrant") else 0
-
-
 class Locks(GrantOwner):
     """Lock methods shared by nodes and sessions."""
 
@@ -64,9 +59,9 @@ class Locks(GrantOwner):
         this client. Also ``InvalidArgumentError``, ``LimitError``, ``ClosedError`` or
         ``ForkedError``.
         """
-        grant = Grant(self, key, 0, ttl, _owner_id(options))
+        grant = Grant(self, key, ttl, options)
         try:
-            acquired = self._core.try_acquire(key, ttl, options, grant._owner_id, grant)
+            acquired = grant._try_acquire()
         except BaseException:
             grant._release_later()
             raise
@@ -90,27 +85,14 @@ class Locks(GrantOwner):
         the cluster does not respond then. An outage does not end the wait earlier. Also raises the
         exceptions of :meth:`try_acquire`.
         """
-        grant = Grant(self, key, 0, ttl, _owner_id(options))
+        grant = Grant(self, key, ttl, options)
         try:
-            self._acquire(grant, timeout, options)
+            grant._acquire(timeout)
         except BaseException:
             # A signal handler may have raised just after the lock was granted.
             grant._release_later()
             raise
         return grant
-
-    def _acquire(self, grant: Grant, timeout: Duration | None, options: LockOptions) -> None:
-        """Acquires the lock of ``grant``. After an exception the caller must release the grant."""
-        core, ttl, owner_id = self._core, grant._ttl, grant._owner_id
-        try:
-            if not greenlets():
-                core.acquire(grant._key, ttl, timeout, options, owner_id, grant)
-            elif not waiting.acquire(
-                core, [grant], ttl, timeout, options, owner_id, lambda: grant._cancelled
-            ):
-                raise cancelled(grant._key)
-        except OperationTimeout as error:
-            raise LockTimeout._from(error, grant._key) from None
 
     @with_options(LOCK_OPTIONS)
     def acquire_all(
@@ -128,11 +110,12 @@ class Locks(GrantOwner):
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected an iterable of keys, not a single key")
-        owner_id, names = _owner_id(options), list(keys)
-        grants = Grants(Grant(self, key, 0, ttl, owner_id) for key in names)
+        names = list(keys)
+        grants = Grants(Grant(self, key, ttl, options) for key in names)
+        owner_id = grants[0]._owner_id if grants else 0
         try:
-            if greenlets():
-                waiting.acquire(self._core, grants, ttl, timeout, options, owner_id)
+            if grants and greenlets():
+                waiting.acquire(self._core, grants, timeout)
             else:
                 self._core.acquire_all(names, ttl, timeout, options, owner_id, grants)
         except BaseException as error:
@@ -169,7 +152,7 @@ class Locks(GrantOwner):
         A re-entrant grant can be released this way only by the thread that acquired it. Raises
         ``NotHolderError`` if there is no such grant, and the exceptions of ``Grant.release``.
         """
-        release_grant(self._releasable(key, current_owner()))
+        self._releasable(key, current_owner())._release()
 
     def holder(self, key: Key) -> Holder | None:
         """Returns the holder of the lock, or ``None`` if the lock is free.
@@ -240,7 +223,7 @@ class Locks(GrantOwner):
 
         Experimental: this API may change in any release.
         """
-        return Grants(Grant(self, key, token, DEFAULT_TTL) for key, token in self._core.inherited())
+        return Grants(adopt(Grant, self, *held) for held in self._core.inherited())
 
     def release_all(self) -> int:
         """Releases all locks of this session except gate leases. Returns the number released."""
@@ -264,34 +247,17 @@ class Locks(GrantOwner):
         return self._core.force_release(key, delay)
 
 
-def cancelled(key: Key) -> CancelledError:
-    """Returns the exception for an acquisition that ``Lock.cancel`` interrupted."""
-    return CancelledError(f"cannot acquire lock {key!r}: the request was cancelled", key=key)
+def adopt(kind: type[G], owner: GrantOwner, key: Key, token: int) -> G:
+    """Returns the grant object for a lock that ``owner`` has inherited."""
+    grant = kind(owner, key, DEFAULT_TTL, {})
+    grant._user, grant._token = grant._caller(), token
+    return grant
 
 
-class BaseLock(NonCopyable, Generic[G]):
-    """State shared by the blocking and asyncio lock objects.
+class BaseLock(_core.LockState, NonCopyable, Generic[G]):
+    """What the blocking and asyncio lock objects share."""
 
-    There is no mutex: a signal handler or finalizer that uses this object would deadlock if the
-    interrupted code held the mutex. Instead, each update is a single dict operation.
-    """
-
-    __slots__ = ("__weakref__", "_held", "_key", "_options", "_pending", "_timeout", "_ttl")
-
-    def __init__(
-        self, key: Key, ttl: Duration, timeout: Duration | None, options: LockOptions
-    ) -> None:
-        if options:
-            check_lock_options(key, ttl, options)
-        self._key = key
-        self._ttl = ttl
-        self._timeout = timeout
-        self._options = options
-        # Grants acquired through this object, oldest first, each with the ID of the thread or task
-        # that acquired it.
-        self._held: dict[G, int] = {}
-        # Grants that are still being acquired, for `cancel`. The dict is used as a set.
-        self._pending: dict[G, None] = {}
+    __slots__ = ()
 
     def _caller(self) -> int:
         return current_owner()
@@ -304,30 +270,19 @@ class BaseLock(NonCopyable, Generic[G]):
     @property
     def grant(self) -> G | None:
         """The grant that ``release()`` would release, or ``None``. It carries the fencing token."""
-        caller, other = self._caller(), None
-        for grant, holder in reversed(self._held.copy().items()):
-            if holder == caller:
-                return grant
-            if not grant._owner_id:
-                other = grant
-        return other
+        grant: G | None = self._releasable(self._caller())
+        return grant
 
-    def _pop(self) -> G:
-        """Removes and returns :attr:`grant`. If the call raises, nothing was removed."""
-        while (grant := self.grant) is not None:
-            # Use `del` rather than `dict.pop()`. Python may run a signal handler after a call, and
-            # an exception there would leave the grant removed but not returned. No handler can run
-            # between `del` and `return`.
-            try:
-                del self._held[grant]
-            except KeyError:
-                continue
-            return grant
-        message = f"cannot release lock {self._key!r}: the caller does not hold it"
-        raise NotHolderError(message, key=self._key)
+    def _not_held(self) -> NotHolderError:
+        """Called by the core if there is no grant to release."""
+        return not_held(self._key)
 
     def _wait_limit(self, blocking: bool, timeout: Duration | None) -> Duration | None:
         """Validates the arguments of ``acquire`` like ``threading.Lock``; returns the timeout."""
+        # In filelock the first argument is the timeout, which must not mean "wait forever" here.
+        if not isinstance(blocking, int) or blocking not in (0, 1):
+            kind = InvalidArgumentError if isinstance(blocking, int) else TypeError
+            raise kind(f"blocking: expected a bool, not {blocking!r}; pass a timeout as timeout=")
         if not blocking:
             if timeout not in (None, -1):
                 raise InvalidArgumentError("timeout: cannot be combined with blocking=False")
@@ -343,8 +298,7 @@ class BaseLock(NonCopyable, Generic[G]):
             raise InvalidArgumentError(f"n: expected at least 1, not {n}")
         if n == 1:
             return
-        caller = self._caller()
-        held = sum(grant._owner_id in (0, caller) for grant in self._held.copy())
+        held = self._count_releasable(self._caller())
         if held < n:
             message = (
                 f"cannot release lock {self._key!r} {n} times: "
@@ -357,10 +311,7 @@ class BaseLock(NonCopyable, Generic[G]):
 
         They raise ``tenure.CancelledError``. Held grants and later acquisitions are not affected.
         """
-        for grant in self._pending.copy():
-            grant._cancelled = True
-            if grant._request:
-                grant._owner._core.cancel(grant._request)
+        self._cancel()
 
     def __repr__(self) -> str:
         return f"<{public_name(type(self))} {self._key!r}>"
@@ -374,13 +325,9 @@ class Lock(BaseLock[Grant]):
     ``threading.RLock``, and with ``mode="semaphore"`` like ``threading.BoundedSemaphore``.
     """
 
-    __slots__ = ("_owner",)
+    __slots__ = ()
 
-    def __init__(
-        self, owner: Locks, key: Key, ttl: Duration, timeout: Duration | None, options: LockOptions
-    ) -> None:
-        super().__init__(key, ttl, timeout, options)
-        self._owner = owner
+    _owner: Locks
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Acquires the lock. Returns ``False`` if it was not available in time.
@@ -390,29 +337,17 @@ class Lock(BaseLock[Grant]):
         token. Raises ``CancelledError`` if :meth:`cancel` interrupts the wait, and the exceptions
         of ``Node.try_acquire``.
         """
+        limit = self._wait_limit(blocking, timeout)
+        grant = Grant(self._owner, self._key, self._ttl, self._options)
         try:
-            self._acquire(self._wait_limit(blocking, timeout))
+            self._acquire_grant(grant, limit)
         except LockTimeout:
             return False
-        return True
-
-    def _acquire(self, timeout: Duration | None, *, in_block: bool = False) -> Grant:
-        caller = current_owner()
-        owner_id = caller if self._options.get("reentrant") else 0
-        grant = Grant(self._owner, self._key, 0, self._ttl, owner_id)
-        grant._in_block = in_block
-        try:
-            self._pending[grant] = None
-            self._owner._acquire(grant, timeout, self._options)
-            self._held[grant] = caller
-        except BaseException as error:
-            grant._release_later()
-            if grant._cancelled and isinstance(error, CancelledError):
-                raise cancelled(self._key) from None
+        except BaseException:
+            # A signal handler may have raised just after the lock was granted.
+            self._discard(grant)
             raise
-        finally:
-            del self._pending[grant]
-        return grant
+        return True
 
     def release(self, n: int = 1) -> None:
         """Undoes ``n`` acquisitions made through this object, starting with the caller's latest.
@@ -423,16 +358,20 @@ class Lock(BaseLock[Grant]):
         """
         self._check_release_count(n)
         for _ in range(n):
-            self._pop().release()
+            self._release_one()
 
     def locked(self) -> bool:
         """Returns whether any process holds the lock. The read is linearizable."""
         return self._owner.holder(self._key) is not None
 
-    def __enter__(self) -> Grant:
-        return self._acquire(self._timeout, in_block=True)
+    if TYPE_CHECKING:
 
-    __exit__ = exit_method(BaseLock._pop)
+        def __enter__(self) -> Grant: ...
+
+        def __exit__(self, kind: object, error: object, trace: object, /) -> None: ...
+
+    else:
+        __enter__, __exit__ = _core.LockState._enter, _core.LockState._exit
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Wraps ``function`` so that each call holds the lock."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from tenure._locks.grant import BaseGrant, GrantOwner, _roots
+from tenure._locks.grant import BaseGrant, BaseNode, GrantOwner, grant_owners
 from tenure._runtime.threads import now
 from tenure.enums import LossReason
 
@@ -32,17 +32,15 @@ def stop_work(owner: GrantOwner, timeout: float, caller: int) -> None:
             if grant._in_block and grant._user != caller:
                 grant._lost_event()._set_locally(LossReason.CLOSED)
                 blocks.append(grant)
-        if now() >= deadline or not any(grant._ref in _roots for grant in blocks):
+        if now() >= deadline or not any(grant._pinned for grant in blocks):
             break
         time.sleep(_POLL_INTERVAL_S)
 
 
 def _held_grants(owner: GrantOwner) -> list[BaseGrant]:
     """Returns the grants of a session, or those of a node and all its sessions."""
-    sessions = {
-        session
-        for session in _roots.copy().values()
-        if isinstance(session, GrantOwner) and owner in (session, session._node)
-    }
+    sessions = [owner]
+    if isinstance(owner, BaseNode):
+        sessions = [session for session in grant_owners() if session._node is owner]
     grants = [grant for session in sessions for grant in session._unreleased()]
     return [grant for grant in grants if grant._loss_reason() is None]

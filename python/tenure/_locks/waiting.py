@@ -8,17 +8,12 @@ is a *claim*, which holds the granted locks until they are assigned to grant obj
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
+from tenure import _core
 from tenure._runtime.inbox import inbox
 from tenure._runtime.threads import Flag, seconds
 from tenure.errors import BusyError, Error, LockDelayError
 from tenure.types import Duration
-
-if TYPE_CHECKING:
-    from tenure import _core
-    from tenure._locks.grant import BaseGrant
-    from tenure.types import LockOptions
 
 POLL_INTERVAL_S = 0.2
 """Interval at which a waiter checks whether to stop, in seconds."""
@@ -42,26 +37,25 @@ class _Result:
 
 def acquire(
     core: _core.Session,
-    grants: Sequence[BaseGrant],
-    ttl: Duration,
+    grants: Sequence[_core.GrantState],
     timeout: Duration | None,
-    options: LockOptions,
-    owner_id: int,
     stopped: Callable[[], bool] = lambda: False,
 ) -> bool:
-    """Acquires the locks for ``grants`` and sets their tokens.
+    """Acquires the locks for ``grants``, which have the same options, and sets their tokens.
 
     Returns ``False`` if ``stopped()`` becomes true first. Raises the same exceptions as
     ``Node.acquire_all``.
     """
     if seconds(timeout) == 0:
         core.ready()
-    keys = [grant.key for grant in grants]
+    keys, first = [grant._key for grant in grants], grants[0]
     result = _Result()
     tag = inbox().expect(result.receive)
     op, is_assigned = None, False
     try:
-        op = core.submit_acquire(tag, keys, ttl, timeout, options, owner_id)
+        op = core.submit_acquire(
+            tag, keys, first._ttl, timeout, first._options, first._owner_id, None
+        )
         while not result.arrived.wait(POLL_INTERVAL_S):
             if stopped():
                 return False

@@ -7,7 +7,6 @@ these functions.
 from __future__ import annotations
 
 import _thread
-import itertools
 import os
 import sys
 import threading
@@ -16,6 +15,8 @@ from collections import deque
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
+
+from tenure._core import greenlets
 
 _POLL_MIN_S = 0.0005
 _POLL_MAX_S = 0.02
@@ -56,36 +57,6 @@ def gets_signals() -> bool:
     PID. On Linux, the main thread's ID equals the PID.
     """
     return threading.get_native_id() in (os.getpid(), threading.main_thread().native_id)
-
-
-def greenlets() -> bool:
-    """Returns whether gevent or eventlet is active. A native wait then blocks all greenlets."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    if gevent is not None and gevent.is_module_patched("time"):
-        return True
-    return eventlet is not None and bool(eventlet.is_monkey_patched("time"))
-
-
-owner_ids = itertools.count(1)
-"""Source of the IDs that identify the owners of re-entrant locks.
-
-Unlike thread IDs, these IDs are not reused after a thread exits.
-"""
-
-_local = threading.local()
-
-
-def current_owner() -> int:
-    """Returns the ID under which the calling thread or greenlet owns re-entrant locks."""
-    # With greenlets, store the ID on the greenlet itself, because all greenlets share `_local` if
-    # it was created before the monkey patch. A greenlet's ident cannot serve as the ID: it is a
-    # memory address, which the next greenlet often reuses.
-    state = sys.modules["greenlet"].getcurrent() if greenlets() else _local
-    try:
-        owner: int = state.tenure_owner
-    except AttributeError:
-        owner = state.tenure_owner = next(owner_ids)
-    return owner
 
 
 def start(run: Callable[..., object], name: str, *arguments: object) -> None:

@@ -100,6 +100,9 @@ class Leadership(NonCopyable):
     async def __aexit__(self, *exc_info: Any) -> None:
         await self.grant.__aexit__(*exc_info)
 
+    def __repr__(self) -> str:
+        return f"<tenure.aio.Leadership {self.grant.key!r} token={self.token}>"
+
 
 class Election(NonCopyable):
     """Leader election. The holder of the lock with the election's name is the leader.
@@ -222,6 +225,9 @@ class Election(NonCopyable):
 
     async def __aexit__(self, *exc_info: Any) -> None:
         await self._lock.__aexit__(*exc_info)
+
+    def __repr__(self) -> str:
+        return f"<tenure.aio.Election {self._name!r}>"
 
 
 _campaigns: set[asyncio.Task[None]] = set()

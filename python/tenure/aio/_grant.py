@@ -2,16 +2,19 @@
 
 A *claim* (``_core.Claim``) holds the locks that a request was granted until the waiting task
 assigns them to its grant objects. If that task is gone, the claim is released, so that no lock
-leaks. Results arrive on the *inbox thread* (see ``tenure._runtime.inbox``), which passes them to
-the event loop.
+leaks. Results arrive in a native queue, whose descriptor the event loop polls.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
+import itertools
 import logging
+import os
 import time
+import weakref
 from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any, TypeVar
@@ -20,9 +23,8 @@ from tenure import _core
 from tenure._base.deferred import call_awaitable
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
-from tenure._locks.grant import BaseGrant, release_grant
+from tenure._locks.grant import BaseGrant
 from tenure._locks.grant import Lost as _Lost
-from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
 from tenure._runtime.threads import seconds, start
 from tenure.aio._threads import current_task_owner, to_thread, wait_for_event
@@ -60,43 +62,48 @@ def on_loop(
     return notify
 
 
-def _resolve(
-    future: asyncio.Future[_core.Claim | None], claim: _core.Claim | None, error: Error | None
-) -> None:
-    if future.done():
-        if claim is not None:
-            claim.release()
-    elif error is not None:
-        future.set_exception(error)
-    else:
-        future.set_result(claim)
+class _Requests:
+    """The pending requests of an event loop.
 
+    Only the loop refers to this object. Closing the loop therefore frees it, which releases the
+    locks that no task will take.
+    """
 
-class Request:
-    """A submitted operation, whose result is passed from the inbox thread to the caller's loop."""
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.inbox = _core.LoopInbox()
+        self.futures: dict[int, asyncio.Future[_core.Claim | None]] = {}
+        # The reference keeps the loop's `id` from being reused.
+        self._loop = loop
+        # The loop would otherwise keep the context variables of the first caller alive.
+        contextvars.Context().run(loop.add_reader, self.inbox.fileno(), self._deliver)
+        _requests[id(loop)] = self
 
-    def __init__(self) -> None:
-        loop = asyncio.get_running_loop()
-        self.future: asyncio.Future[_core.Claim | None] = loop.create_future()
-        future = self.future
-
-        def complete(claim: _core.Claim | None, error: Error | None) -> None:
-            try:
-                loop.call_soon_threadsafe(_resolve, future, claim, error)
-            except RuntimeError:
-                # The loop is closed, so no task will take the grant.
+    def _deliver(self) -> None:
+        for tag, (claim, error) in self.inbox.take():
+            future = self.futures.pop(tag, None)
+            if future is None or future.done():
                 if claim is not None:
                     claim.release()
+            elif error is not None:
+                future.set_exception(error)
+            else:
+                future.set_result(claim)
 
-        self.tag = inbox().expect(complete)
 
-    def submit(self, call: Callable[[], T]) -> T:
-        try:
-            return call()
-        except BaseException:
-            inbox().forget(self.tag)
-            self.future.cancel()
-            raise
+_requests: weakref.WeakValueDictionary[int, _Requests] = weakref.WeakValueDictionary()
+_tags = itertools.count()
+os.register_at_fork(after_in_child=_requests.clear)
+
+
+def submit(
+    method: Callable[..., T], *arguments: object
+) -> tuple[T, asyncio.Future[_core.Claim | None]]:
+    """Calls a ``submit_`` method of the core. Returns its value, and the future of its result."""
+    loop, tag = asyncio.get_running_loop(), next(_tags)
+    requests = _requests.get(id(loop)) or _Requests(loop)
+    value = method(tag, *arguments, requests.inbox)
+    future = requests.futures[tag] = loop.create_future()
+    return value, future
 
 
 class Lost(NonCopyable):
@@ -113,6 +120,9 @@ class Lost(NonCopyable):
         return self._lost.is_set()
 
     __bool__ = is_set
+
+    def __repr__(self) -> str:
+        return f"<tenure.aio.Lost {self._lost._key!r} token={self._lost._token}>"
 
     @property
     def reason(self) -> LossReason | None:
@@ -201,10 +211,11 @@ class Grant(BaseGrant):
         exception of its own. As with ``asyncio.Lock``, a thread that the block has started is not
         waited for.
         """
-        if self._released:
+        if self._released or not self._owner._node._may_block:
+            self._exit_block(error)
             return
         try:
-            await self.release()
+            await release(self)
         except Error:
             self._mark_released()
             if error is None:
@@ -240,15 +251,15 @@ async def release(grant: BaseGrant) -> None:
     if grant._released:
         raise grant._already_released("release")
     if not grant._owner._node._may_block:
-        release_grant(grant)
+        grant._release()
         return
-    core, loss, request = grant._owner._core, grant._loss_reason(), Request()
+    loss = grant._loss_reason()
     # Set the flag before the first await, so that another task cannot release the grant a second
     # time.
     grant._released = True
     try:
-        request.submit(lambda: core.submit_release(request.tag, grant._key, grant._token))
-        await request.future
+        _, future = submit(grant._owner._core.submit_release, grant._key, grant._token)
+        await future
     except asyncio.CancelledError:
         with contextlib.suppress(Error):
             grant._finish_release(loss, None)

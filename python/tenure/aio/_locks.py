@@ -10,28 +10,31 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, ParamSpec, TypeVar
 
 from tenure._arguments.help import LOCK_OPTIONS, with_options
 from tenure._arguments.settings import milliseconds
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Unpack
-from tenure._locks.lock import BaseLock, cancelled
+from tenure._locks.lock import BaseLock, adopt
 from tenure._locks.lock import Locks as _SyncLocks
 from tenure._runtime.threads import seconds
-from tenure.aio._grant import Grant, Grants, Request, release
+from tenure.aio._grant import Grant, Grants, release, submit
 from tenure.aio._threads import current_task_owner, to_thread
 from tenure.aio._watch import Watch
-from tenure.errors import BusyError, CancelledError, LockDelayError, LockTimeout, OperationTimeout
+from tenure.errors import (
+    BusyError,
+    CancelledError,
+    InvalidArgumentError,
+    LockDelayError,
+    LockTimeout,
+    OperationTimeout,
+)
 from tenure.types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHolder, LockOptions
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-def _owner_id(options: LockOptions) -> int:
-    return current_task_owner() if options.get("reentrant") else 0
 
 
 class Locks(NonCopyable):
@@ -46,28 +49,21 @@ class Locks(NonCopyable):
             return await to_thread(call, *args, **kwargs)
         return call(*args, **kwargs)
 
-    async def _submit_acquire(
-        self, grants: Grants, ttl: Duration, timeout: Duration | None, options: LockOptions
-    ) -> None:
-        """Acquires the locks for ``grants`` and sets their tokens."""
+    async def _submit_acquire(self, grants: Sequence[Grant], timeout: Duration | None) -> None:
+        """Acquires the locks for ``grants``, which have the same options, and sets their tokens."""
         core = self._sync._core
         # ID 0 means that the session is not open yet, or is being reopened after a loss.
         if core.id == 0 and seconds(timeout) == 0:
             await self._run(core.ready)
-        request, keys = Request(), [grant.key for grant in grants]
-        owner_id = _owner_id(options)
-        op = request.submit(
-            lambda: core.submit_acquire(request.tag, keys, ttl, timeout, options, owner_id)
+        keys, first = [grant._key for grant in grants], grants[0]
+        op, future = submit(
+            core.submit_acquire, keys, first._ttl, timeout, first._options, first._owner_id
         )
-        for grant in grants:
-            grant._request = op
-            if grant._cancelled:
-                core.cancel(op)
+        first._submitted(op)
         try:
-            claim = await request.future
+            claim = await future
         except asyncio.CancelledError:
             core.cancel(op)
-            future = request.future
             # The locks may have been granted in the same loop iteration as the cancellation.
             if future.done() and not future.cancelled() and future.exception() is None:
                 claim = future.result()
@@ -85,17 +81,14 @@ class Locks(NonCopyable):
 
         See :meth:`tenure.Node.try_acquire`.
         """
-        grant = Grant(self._sync, key, 0, ttl, _owner_id(options))
+        grant = Grant(self._sync, key, ttl, options, current_task_owner())
         if not self._may_block:
-            return grant if self._try_in_memory(grant, options) else None
+            return grant if grant._try_acquire() else None
         try:
-            await self._submit_acquire(Grants([grant]), ttl, 0.0, options)
+            await self._submit_acquire([grant], 0.0)
         except (BusyError, LockDelayError):
             return None
         return grant
-
-    def _try_in_memory(self, grant: Grant, options: LockOptions) -> bool:
-        return self._sync._core.try_acquire(grant._key, grant._ttl, options, grant._owner_id, grant)
 
     @with_options(LOCK_OPTIONS)
     async def acquire(
@@ -110,16 +103,16 @@ class Locks(NonCopyable):
 
         Cancelling the call leaves no lock held. See :meth:`tenure.Node.acquire`.
         """
-        grant = Grant(self._sync, key, 0, ttl, _owner_id(options))
-        await self._acquire(grant, timeout, options)
+        grant = Grant(self._sync, key, ttl, options, current_task_owner())
+        if not self._try_in_memory(grant, timeout):
+            await self._acquire_all([grant], timeout)
         return grant
 
-    async def _acquire(self, grant: Grant, timeout: Duration | None, options: LockOptions) -> None:
+    def _try_in_memory(self, grant: Grant, timeout: Duration | None) -> bool:
         if timeout is not None:
-            # Validate the timeout here, because `_try_in_memory` may succeed without using it.
+            # Validate the timeout here, because the attempt may succeed without using it.
             milliseconds("timeout", timeout)
-        if self._may_block or not self._try_in_memory(grant, options):
-            await self._acquire_all(Grants([grant]), grant._ttl, timeout, options)
+        return not self._may_block and grant._try_acquire()
 
     @with_options(LOCK_OPTIONS)
     async def acquire_all(
@@ -136,20 +129,21 @@ class Locks(NonCopyable):
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected an iterable of keys, not a single key")
-        grants = Grants(Grant(self._sync, key, 0, ttl, _owner_id(options)) for key in keys)
-        await self._acquire_all(grants, ttl, timeout, options)
+        user = current_task_owner()
+        grants = Grants(Grant(self._sync, key, ttl, options, user) for key in keys)
+        if not grants:
+            raise InvalidArgumentError("keys: must not be empty")
+        await self._acquire_all(grants, timeout)
         return grants
 
-    async def _acquire_all(
-        self, grants: Grants, ttl: Duration, timeout: Duration | None, options: LockOptions
-    ) -> None:
+    async def _acquire_all(self, grants: Sequence[Grant], timeout: Duration | None) -> None:
         try:
-            await self._submit_acquire(grants, ttl, timeout, options)
+            await self._submit_acquire(grants, timeout)
         except (BusyError, LockDelayError):
             busy = self._sync._core.timeout_error([grant.key for grant in grants])
             raise LockTimeout._from(busy, grants[0].key) from None
-        except OperationTimeout as error:
-            raise LockTimeout._from(error, grants[0].key) from None
+        except (CancelledError, OperationTimeout) as error:
+            raise grants[0]._acquire_error(error) from None
 
     @with_options(LOCK_OPTIONS)
     def lock(
@@ -229,7 +223,7 @@ class Locks(NonCopyable):
         Experimental: this API may change in any release.
         """
         inherited = await self._run(self._sync._core.inherited)
-        return Grants(Grant(self._sync, key, token, DEFAULT_TTL) for key, token in inherited)
+        return Grants(adopt(Grant, self._sync, *held) for held in inherited)
 
     async def release_all(self) -> int:
         """Releases all locks of this session except gate leases. Returns the number released.
@@ -255,13 +249,9 @@ class Lock(BaseLock[Grant]):
     then own the lock. To limit a wait, pass ``timeout`` instead of using ``wait_for``.
     """
 
-    __slots__ = ("_owner",)
+    __slots__ = ()
 
-    def __init__(
-        self, owner: Locks, key: Key, ttl: Duration, timeout: Duration | None, options: LockOptions
-    ) -> None:
-        super().__init__(key, ttl, timeout, options)
-        self._owner = owner
+    _owner: Locks
 
     def _caller(self) -> int:
         return current_task_owner()
@@ -278,17 +268,19 @@ class Lock(BaseLock[Grant]):
         return True
 
     async def _acquire(self, timeout: Duration | None) -> Grant:
-        grant = Grant(self._owner._sync, self._key, 0, self._ttl, _owner_id(self._options))
-        self._pending[grant] = None
-        try:
-            await self._owner._acquire(grant, timeout, self._options)
-        except CancelledError:
-            if grant._cancelled:
-                raise cancelled(self._key) from None
-            raise
-        finally:
-            del self._pending[grant]
-        self._held[grant] = current_task_owner()
+        owner = self._owner
+        grant = Grant(owner._sync, self._key, self._ttl, self._options, current_task_owner())
+        if not owner._try_in_memory(grant, timeout):
+            self._add_pending(grant)
+            try:
+                await owner._acquire_all([grant], timeout)
+            finally:
+                self._remove_pending(grant)
+        self._hold(grant)
+        return grant
+
+    def _pop(self) -> Grant:
+        grant: Grant = self._take(current_task_owner())
         return grant
 
     async def release(self, n: int = 1) -> None:
@@ -305,7 +297,7 @@ class Lock(BaseLock[Grant]):
 
     async def __aenter__(self) -> Grant:
         grant = await self._acquire(self._timeout)
-        grant._enter_block()
+        grant._in_block = True
         return grant
 
     async def __aexit__(self, *exc_info: Any) -> None:

@@ -141,6 +141,9 @@ class Orchestrator(NonCopyable):
         self._may_block = may_block
         self._opening_loop = asyncio.get_running_loop()
 
+    def __repr__(self) -> str:
+        return f"<tenure.aio.Orchestrator of {self._sync._node}>"
+
     def _loop(self) -> asyncio.AbstractEventLoop:
         return running_loop() or self._opening_loop
 

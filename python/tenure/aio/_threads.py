@@ -20,7 +20,7 @@ from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
 from tenure._base.deferred import call_awaitable
-from tenure._runtime.threads import current_owner, owner_ids
+from tenure._core import current_owner, next_owner
 from tenure.errors import Error
 
 P = ParamSpec("P")
@@ -159,4 +159,4 @@ def current_task_owner() -> int:
         task = asyncio.current_task()
     except RuntimeError:
         task = None
-    return current_owner() if task is None else _task_owners.setdefault(task, next(owner_ids))
+    return current_owner() if task is None else _task_owners.setdefault(task, next_owner())

@@ -14,7 +14,7 @@ from tenure import _core
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._runtime.inbox import Completion, inbox
-from tenure._runtime.threads import Flag, greenlets, seconds
+from tenure._runtime.threads import Flag, seconds
 from tenure.errors import Error, InvalidArgumentError, MisuseError, UncertainError
 from tenure.types import Duration
 
@@ -129,7 +129,7 @@ class BasePermit(NonCopyable):
         return access
 
     def _finish(self, access: LogAccess, timeout: Duration) -> None:
-        if greenlets():
+        if _core.greenlets():
             self._finish_cooperatively(access, timeout)
         else:
             self._service.finish_at(self._core, self._end_at(access), timeout)

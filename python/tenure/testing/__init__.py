@@ -30,7 +30,7 @@ from tenure._arguments.options import NodeOptions
 from tenure._arguments.settings import milliseconds, settings
 from tenure._base.typing import Self, Unpack
 from tenure._locks.election import Leadership
-from tenure._locks.grant import BaseGrant, GrantOwner, _roots
+from tenure._locks.grant import BaseGrant, GrantOwner, _roots, grant_owners
 from tenure._locks.lock import BaseLock
 from tenure._runtime.inbox import inbox
 from tenure._runtime.threads import now
@@ -92,18 +92,15 @@ def lose_lock(holder: node.Node | node.Session | aio.Node | aio.Session, key: Ke
     tokens = {each.token for each in owner.contenders(key).holders}
     if not tokens:
         raise NotHolderError(f"cannot make anyone lose lock {key!r}: it is not held", key=key)
-    # Whatever holds a lock is among the roots.
-    roots = _roots.copy()
     grants = [
         grant
-        for other in set(roots.values())
-        if isinstance(other, GrantOwner)
-        for grant in other._unreleased(key)
+        for other in grant_owners()
+        for grant in other._unreleased()
         if grant.token in tokens and _share_ledger(other._node, owner._node)
     ]
     services = {
         root: token
-        for root in roots
+        for root in _roots.copy()
         if isinstance(root, (Gate, Granter))
         and (token := _token_of(root)) in tokens
         # The epoch of a gate that has never campaigned is not a token.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 
 import pytest
 
@@ -92,3 +93,26 @@ async def test_decorator_holds_the_lock_during_each_call(api, any_node):
     for function in (wrong, generator):
         with pytest.raises(TypeError, match="cannot decorate"):
             lock(function)
+
+
+@pytest.mark.parametrize(
+    ("blocking", "error"), [(0.2, TypeError), (1.0, TypeError), (None, TypeError), (5, ValueError)]
+)
+async def test_timeout_in_place_of_blocking_is_rejected(api, blocking, error):
+    """In filelock, the first argument of ``acquire`` is the timeout."""
+    node = await api.node()
+    lock = node.lock("k")
+    with pytest.raises(error, match="timeout="):
+        await api(lock.acquire(blocking))
+    assert [await api(lock.acquire(1)), await api(lock.acquire(0))] == [True, False]
+    await api(lock.release())
+    await api(node.close())
+
+
+async def test_reprs_name_their_subject(api):
+    node = await api.node(node_id="n1")
+    async with api.enter(node.election("e")) as leadership:
+        for subject in (node.election("e"), leadership, leadership.grant.lost):
+            assert re.fullmatch(r"<tenure\.[\w.]+ 'e'( token=\d+)?>", repr(subject))
+    assert "'n1'" in repr(await api(node.orchestrator()))
+    await api(node.close())

@@ -43,6 +43,7 @@ def test_former_holder_cannot_release_the_next_grant(node):
     with pytest.raises(tenure.NotHolderError):
         first.release()
     assert node.holder("k").token == second.token
+    second.release()
 
 
 def test_holder_query_reports_the_grant(node):
@@ -427,13 +428,11 @@ def test_acquire_all_rejects_bad_keys(node):
 
 def test_bad_tokens_release_nothing(node):
     with node.lock("k") as grant:
-        core = node._core
         for token in (0, grant.token + 1, 2**64 - 1):
+            forged = tenure.Grant(node, "k", 10, {})
+            forged._token = token
             with pytest.raises(tenure.NotHolderError):
-                core.release("k", token, grant)
-        for token in (-1, 2**64):
-            with pytest.raises(OverflowError):
-                core.release("k", token, grant)
+                forged.release()
         assert node.holder("k").token == grant.token
 
 

@@ -47,7 +47,7 @@ def held(tmp_path_factory):
             "fence": epochs,
             "pass": fence_entry,
             "aio node": tenure.aio.Node(),
-            "aio grant": tenure.aio.Grant(node, "k", grant.token, 10.0),
+            "aio grant": tenure.aio.Grant(node, "k", 10.0, {}),
         }
 
 
@@ -62,7 +62,6 @@ def test_copying_is_rejected(held, operation):
     with pytest.raises(TypeError, match=r"cannot copy or pickle a tenure\.aio\.Grant"):
         COPIES[operation](held["aio grant"])
     assert held["grant"].held
-    held["aio grant"]._released = True
 
 
 def test_results_and_exceptions_can_be_copied(node):
