@@ -10,6 +10,7 @@ pub mod output;
 pub mod parser;
 pub mod settings;
 pub mod signals;
+pub mod table;
 pub mod version;
 
 use std::ffi::OsString;

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tenure::base::escape::printable;
-use unicode_width::UnicodeWidthStr;
 
 use crate::error::{Error, Result};
+use crate::table::{Aligner, Table};
 
 /// Minimum interval between progress lines if standard error is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,8 +55,11 @@ impl Output {
     }
 
     /// Applies [`Output::suggested`] to the commands that a text has in backticks.
-    fn with_suggestions(&self, text: impl Display) -> String {
+    pub(crate) fn with_suggestions(&self, text: impl Display) -> String {
         let text = text.to_string();
+        if !text.contains('`') {
+            return text;
+        }
         let parts = text.split('`').enumerate();
         let part = |(at, part): (usize, &str)| {
             if at % 2 == 1 { self.suggested(part) } else { part.to_owned() }
@@ -99,14 +102,15 @@ impl Output {
 
     /// Prints each row as JSON, or else a table of the fields in `columns`. A table without rows is
     /// replaced by the line `empty`.
-    pub fn table(&self, rows: &[impl Serialize], columns: &[&str], empty: &str) -> Result<()> {
-        if self.json {
-            rows.iter().try_for_each(|row| self.value(row, ""))
-        } else if rows.is_empty() {
-            self.text(empty)
-        } else {
-            table_lines(rows, columns)?.iter().try_for_each(|line| self.text(line))
-        }
+    pub fn table(
+        &self,
+        rows: impl IntoIterator<Item = impl Serialize>,
+        columns: &[&str],
+        empty: &str,
+    ) -> Result<()> {
+        let mut table = Table::new(self, columns);
+        rows.into_iter().try_for_each(|row| table.push(&row))?;
+        table.finish(empty)
     }
 
     /// Prints trusted text exactly as it is.
@@ -189,13 +193,10 @@ pub fn table_lines(rows: &[impl Serialize], columns: &[&str]) -> Result<Vec<Stri
 
 /// Pads the cells so that they form columns.
 pub fn align(rows: &[Vec<String>]) -> Vec<String> {
-    let mut widths = vec![0; rows.first().map_or(0, Vec::len)];
-    for row in rows {
-        widths.iter_mut().zip(row).for_each(|(width, cell)| *width = cell.width().max(*width));
-    }
-    let pad = |(cell, width): (&String, &usize)| cell.clone() + &" ".repeat(width - cell.width());
-    let line = |row: &Vec<String>| row.iter().zip(&widths).map(pad).collect::<Vec<_>>().join("  ");
-    rows.iter().map(|row| line(row).trim_end().to_owned()).collect()
+    let (mut aligner, mut lines) = (Aligner::new(rows.first().map_or(0, Vec::len)), Vec::new());
+    rows.iter().for_each(|row| aligner.push(row.iter().map(|cell| printable(cell))));
+    aligner.take(&mut lines);
+    String::from_utf8_lossy(&lines).lines().map(str::to_owned).collect()
 }
 
 /// Formats a value for a table.

@@ -113,8 +113,8 @@ fn execute_reporting_lag(node: &Node, session: &Statements, text: &str) -> Resul
 fn report_lagging_hosts(observer: &Statements, finished: &Receiver<()>) {
     let runs_after = |time| finished.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
     while runs_after(LAG_POLL_INTERVAL) {
-        let changes = observer.execute("SHOW CHANGES").map(|result| rows(&result));
-        let changes = changes.unwrap_or_default();
+        let changes = observer.execute("SHOW CHANGES").map(|result| rows(&result).collect());
+        let changes: Vec<_> = changes.unwrap_or_default();
         let mut pending = changes.iter().filter_map(|row| row.get("pending_hosts")?.as_str());
         if let Some(hosts) = pending.find(|hosts| !hosts.is_empty())
             && runs_after(Duration::ZERO)
@@ -130,10 +130,10 @@ fn print(result: &StatementResult, out: &Output) -> Result<()> {
         return out.value(&json!({ "tag": result.tag }), result.tag);
     }
     let columns: Vec<_> = result.columns.iter().map(|column| column.name).collect();
-    out.table(&rows(result), &columns, "no rows")
+    out.table(rows(result), &columns, "no rows")
 }
 
-fn rows(result: &StatementResult) -> Vec<Map<String, Value>> {
+fn rows(result: &StatementResult) -> impl Iterator<Item = Map<String, Value>> {
     let field = |(column, value): (&Column, &SqlValue)| {
         let value = match value {
             SqlValue::Timestamp(unix_ms) => json!(time::utc_time(*unix_ms)),
@@ -144,5 +144,5 @@ fn rows(result: &StatementResult) -> Vec<Map<String, Value>> {
         };
         (column.name.to_owned(), value)
     };
-    result.rows.iter().map(|row| result.columns.iter().zip(row).map(field).collect()).collect()
+    result.rows.iter().map(move |row| result.columns.iter().zip(row).map(field).collect())
 }

@@ -1,17 +1,24 @@
 //! `tenure locks`: lists and force-releases locks.
 
+use std::fmt::{self, Display};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-use tenure::base::Status;
+use serde::Serialize;
+use serde_json::json;
+use tenure::base::escape::escape;
+use tenure::base::{SessionId, Status, Token, interrupt};
 use tenure::node::{Holder, LockInfo, LockMode, Node, Waiter};
+use tenure_program::table::Table;
 
 use crate::context::Context;
-use crate::error::{Exit, Result};
+use crate::error::{Error, Exit, Result};
 use crate::name::Name;
 
-/// Number of locks per request. A page with fewer locks is the last page.
-const PAGE_SIZE: usize = tenure::ledger::PAGE_MAX as usize;
+/// Number of locks per request. A page with fewer locks is the last page. A member pauses a client
+/// after a query that took long, so the largest pages would make the listing slower.
+const PAGE_SIZE: usize = 1_024;
 
 const COLUMNS: [&str; 8] =
     ["key", "holder", "token", "mode", "remaining", "held_for", "waiters", "metadata"];
@@ -53,64 +60,111 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
 
 fn list(args: ListArgs, context: &Context) -> Result<()> {
     let (client, prefix) = (context.connect()?, args.prefix.unwrap_or_default());
-    let mut rows = Vec::new();
-    for lock in read_locks(&client, &prefix, args.limit.unwrap_or(usize::MAX))? {
-        let key = Name::new(lock.key.as_bytes());
-        if lock.holders.is_empty() {
-            rows.push(json!({ "key": key, "holder": null }));
-        }
-        rows.extend(lock.holders.iter().map(|holder| holder_row(&key, holder)));
-        if args.waiters {
-            let waiters = client.session().contenders(key.as_bytes())?.waiters;
-            rows.extend(waiters.iter().map(|waiter| waiter_row(&key, waiter)));
-        }
-    }
     let columns = [&COLUMNS[..], if args.waiters { &WAITER_COLUMNS } else { &[] }].concat();
-    let empty = match prefix.as_bytes() {
-        [] => "no locks".to_owned(),
-        _ => format!("no locks with prefix {prefix}"),
-    };
-    context.out.table(&rows, &columns, &empty)
-}
-
-fn read_locks(node: &Node, prefix: &Name, limit: usize) -> Result<Vec<LockInfo>> {
-    let mut locks: Vec<LockInfo> = Vec::new();
-    let mut after = None;
-    while locks.len() < limit {
-        let page = node.locks_after(prefix.as_bytes(), after.as_ref(), PAGE_SIZE)?;
-        let is_last = page.len() < PAGE_SIZE;
-        after = page.last().map(|lock| lock.key.clone());
-        let shown = page.into_iter().filter(|lock| !lock.key.is_hidden(prefix.as_bytes()));
-        locks.extend(shown.take(limit - locks.len()));
-        if is_last {
-            break;
+    let mut table = Table::new(&context.out, &columns);
+    let pages = read_ahead(client.clone(), prefix.clone(), args.limit.unwrap_or(usize::MAX))?;
+    while let Some(page) = interrupt::receive(&pages)?? {
+        for lock in page {
+            let key = escape(lock.key.as_bytes());
+            if lock.holders.is_empty() {
+                table.push(&json!({ "key": key, "holder": null }))?;
+            }
+            lock.holders.iter().try_for_each(|holder| push_holder(&mut table, &key, holder))?;
+            if args.waiters && lock.holders.first().is_none_or(|holder| holder.waiters > 0) {
+                for waiter in client.session().contenders(lock.key.as_bytes())?.waiters {
+                    table.push(&waiter_row(&key, &waiter))?;
+                }
+            }
         }
     }
-    Ok(locks)
+    match prefix.as_bytes() {
+        [] => table.finish("no locks"),
+        _ => table.finish(&format!("no locks with prefix {prefix}")),
+    }
 }
 
-fn holder_row(key: &Name, holder: &Holder) -> Value {
+/// A page of locks, or `None` after the last one.
+type Page = tenure::base::Result<Option<Vec<LockInfo>>>;
+
+/// Reads up to `limit` locks on another thread, which fetches a page while the previous one is
+/// printed. The thread ends when the receiver is dropped or the node is closed.
+fn read_ahead(node: Node, prefix: Name, mut limit: usize) -> Result<Receiver<Page>> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    let read = move || {
+        let mut after = None;
+        let end = loop {
+            let mut page = match node.locks_after(prefix.as_bytes(), after.as_ref(), PAGE_SIZE) {
+                Ok(page) => page,
+                Err(error) => break Err(error),
+            };
+            let is_last = page.len() < PAGE_SIZE;
+            after = page.last().map(|lock| lock.key.clone());
+            page.retain(|lock| !lock.key.is_hidden(prefix.as_bytes()));
+            page.truncate(limit);
+            limit -= page.len();
+            if sender.send(Ok(Some(page))).is_err() || is_last || limit == 0 {
+                break Ok(None);
+            }
+        };
+        // Fails only if the command has already ended.
+        let _ = sender.send(end);
+    };
+    thread::Builder::new().spawn(read).map_err(|error| Error::io("start a thread", &error))?;
+    Ok(receiver)
+}
+
+#[derive(Serialize)]
+struct HolderRow<'a> {
+    held_for: f64,
+    holder: String,
+    key: &'a str,
+    limit: u32,
+    metadata: String,
+    mode: &'static str,
+    remaining: f64,
+    session: SessionId,
+    token: Token,
+    units: u32,
+    waiters: u32,
+}
+
+/// Seconds with one decimal. Formatting an `f64` would take as long as the rest of the row.
+struct Tenths(Duration);
+
+impl Display for Tenths {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tenths = (self.0.as_millis() as u64).saturating_add(50) / 100;
+        write!(f, "{}.{}", tenths / 10, tenths % 10)
+    }
+}
+
+fn push_holder(table: &mut Table<'_>, key: &str, holder: &Holder) -> Result<()> {
     let (units, limit) = match holder.mode {
         LockMode::Exclusive => (1, 1),
         LockMode::Shared => (1, 0),
         LockMode::Semaphore { units, limit } => (units, limit),
     };
-    json!({
-        "key": key,
-        "holder": Name::new(&holder.node),
-        "session": holder.session,
-        "token": holder.token,
-        "remaining": holder.remaining.as_secs_f64(),
-        "held_for": holder.held_for.as_secs_f64(),
-        "mode": mode_name(holder.mode),
-        "units": units,
-        "limit": limit,
-        "metadata": Name::new(&holder.metadata),
-        "waiters": holder.waiters,
-    })
+    let row = HolderRow {
+        held_for: holder.held_for.as_secs_f64(),
+        holder: escape(holder.node.as_bytes()),
+        key,
+        limit,
+        metadata: escape(&holder.metadata),
+        mode: mode_name(holder.mode),
+        remaining: holder.remaining.as_secs_f64(),
+        session: holder.session,
+        token: holder.token,
+        units,
+        waiters: holder.waiters,
+    };
+    let (remaining, held_for) = (Tenths(holder.remaining), Tenths(holder.held_for));
+    let HolderRow { holder, token, mode, waiters, metadata, .. } = &row;
+    let cells: [&dyn Display; COLUMNS.len() + WAITER_COLUMNS.len()] =
+        [&key, holder, &token.0, mode, &remaining, &held_for, waiters, metadata, &"-", &"-"];
+    table.push_cells(&row, &cells)
 }
 
-fn waiter_row(key: &Name, waiter: &Waiter) -> Value {
+fn waiter_row(key: &str, waiter: &Waiter) -> serde_json::Value {
     json!({
         "key": key,
         "holder": null,
@@ -136,7 +190,7 @@ fn release(key: &Name, context: &Context) -> Result<()> {
     }
     // The list is needed only to suggest a similar key. If the client may not list locks, ignore
     // that error, so that it does not hide the "not held" error.
-    let held = client.locks(b"", PAGE_SIZE).unwrap_or_default();
+    let held = client.locks(b"", tenure::ledger::PAGE_MAX as usize).unwrap_or_default();
     let hint = key.did_you_mean(held.iter().map(|lock| lock.key.as_bytes()));
     let message = format!("cannot force-release {key}: the lock is not held{hint}");
     Err(tenure::base::Error::new(Status::NotFound, message).into())

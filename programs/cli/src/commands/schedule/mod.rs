@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tenure::ledger::schedules::{OrchQuery, OrchQueryResult, RunState, ScheduleInfo};
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+use tenure_program::table::Table;
 
 use self::format::{Precision, ScheduleRow, definition_lines, report, timestamp};
 use super::once;
@@ -177,21 +178,19 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
     Ok(Exit::SUCCESS)
 }
 
-fn all_schedules(orchestrator: &Orchestrator) -> Result<Vec<ScheduleInfo>> {
-    let mut schedules: Vec<ScheduleInfo> = Vec::new();
-    loop {
-        let after = schedules.last().map(|last| last.definition.id.clone()).unwrap_or_default();
-        match orchestrator.query(OrchQuery::Schedules { after, limit: PAGE_SIZE })? {
-            OrchQueryResult::Schedules(page) if !page.is_empty() => schedules.extend(page),
-            _ => return Ok(schedules),
+fn list(orchestrator: &Orchestrator, out: &Output) -> Result<()> {
+    let (mut table, mut after) = (Table::new(out, SCHEDULE_COLUMNS), String::new());
+    while let OrchQueryResult::Schedules(page) =
+        orchestrator.query(OrchQuery::Schedules { after, limit: PAGE_SIZE })?
+        && let Some(last) = page.last()
+    {
+        after = last.definition.id.clone();
+        let now_ms = Timestamp::now().as_millisecond();
+        for schedule in &page {
+            table.push(&ScheduleRow::new(schedule, now_ms, Precision::of(out)))?;
         }
     }
-}
-
-fn list(orchestrator: &Orchestrator, out: &Output) -> Result<()> {
-    let (schedules, now_ms) = (all_schedules(orchestrator)?, Timestamp::now().as_millisecond());
-    let row = |schedule| ScheduleRow::new(schedule, now_ms, Precision::of(out));
-    out.table(&Vec::from_iter(schedules.iter().map(row)), SCHEDULE_COLUMNS, "no schedules")
+    table.finish("no schedules")
 }
 
 fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
