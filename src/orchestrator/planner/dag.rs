@@ -1,5 +1,8 @@
 //! Task DAG of a run: decides which tasks may start and whether the run succeeded.
 
+use std::collections::BTreeMap;
+
+use crate::base::CollectTree;
 use crate::ledger::schedules::{Schedule, Task};
 
 /// Stage of a task within one attempt of a run.
@@ -25,25 +28,26 @@ pub enum DagDecision {
     Finished(bool),
 }
 
-fn index(schedule: &Schedule, name: &str) -> Option<usize> {
-    schedule.tasks.iter().position(|t| t.name() == name)
-}
-
 /// Returns the run's next step, and marks the tasks that can never start as `UpstreamFailed`. If
 /// `stop` is set, no further task starts.
 pub fn advance(schedule: &Schedule, stages: &mut [TaskStage], stop: bool) -> DagDecision {
     let failed =
         |s: &TaskStage| matches!(s, TaskStage::Finished(false) | TaskStage::UpstreamFailed);
-    // Each pass propagates failures along at least one edge. No dependency chain is longer than the
-    // number of tasks, so that many passes are enough.
-    for _ in 0..stages.len() {
+    let indexes: BTreeMap<&str, usize> =
+        schedule.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect_tree();
+    let index = |name: &str| indexes.get(name).copied();
+    // Each pass propagates failures along at least one edge.
+    let mut has_new_failure = stages.iter().any(failed);
+    while std::mem::take(&mut has_new_failure) {
         for (at, task) in schedule.tasks.iter().enumerate() {
             if stages[at] == TaskStage::Waiting
-                && task.after.iter().any(|a| {
-                    !a.allow_failure && index(schedule, &a.task).is_some_and(|i| failed(&stages[i]))
-                })
+                && task
+                    .after
+                    .iter()
+                    .any(|a| !a.allow_failure && index(&a.task).is_some_and(|i| failed(&stages[i])))
             {
                 stages[at] = TaskStage::UpstreamFailed;
+                has_new_failure = true;
             }
         }
     }
@@ -51,7 +55,7 @@ pub fn advance(schedule: &Schedule, stages: &mut [TaskStage], stop: bool) -> Dag
     let running = stages.iter().filter(|s| **s == TaskStage::Running).count();
     let dependencies_done = |task: &Task| {
         task.after.iter().all(|a| {
-            index(schedule, &a.task).is_some_and(|i| {
+            index(&a.task).is_some_and(|i| {
                 matches!(stages[i], TaskStage::Finished(_) | TaskStage::UpstreamFailed)
             })
         })
