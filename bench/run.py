@@ -33,6 +33,7 @@ CARGO_ARTIFACTS = {
     "libtenure": ("--package=tenure-c", "--lib"),
     "extension": ("--package=tenure-python", "--lib"),
     "command": ("--package=tenure-cli", "--bin=tenure"),
+    "sql": ("--package=tenure-sql", "--bin=tenure-sql"),
 }
 # The sources of each C++ program.
 CPP_PROGRAMS = {
@@ -41,6 +42,7 @@ CPP_PROGRAMS = {
     "routed": ["gate/routed.cpp"],
     "capi": ["lock/capi.cpp", "lock/reference.cpp"],
     "driver": ["cluster/driver/main.cpp"],
+    "growth": ["growth/growth.cpp"],
     "group-host": ["groups/host.cpp"],
     "scale-host": ["groups/scale_host.cpp"],
     "group-watch": ["groups/watch.cpp"],
@@ -89,7 +91,20 @@ SUITES = {
         "pairs": Benchmark("capi", (rounds(301),)),
         "contention": Benchmark("tenure-bench", ("contention",)),
     },
-    "cluster": {"all": comparison("pairs", 7)},
+    "cluster": {
+        "pairs": comparison("pairs", 7),
+        "interfaces": Benchmark(
+            "cluster/interfaces.py", (DATA_DIR,), ("extension", "command"), ("peers", "native")
+        ),
+    },
+    "growth": {
+        "all": Benchmark(
+            "growth/growth.py",
+            (DATA_DIR, os.environ.get("FEATURES", "*")),
+            ("extension", "command", "sql", "growth"),
+            ("etcd",),
+        )
+    },
     "failover": {"all": comparison("failover", 5)},
     "sizing": {"all": Benchmark("tenure-bench", ("sizing", DATA_DIR))},
     "neighbors": {
@@ -186,6 +201,8 @@ class Build:
         self.env["TENURE_BENCH_GROUP_HOST"] = str(self.out / "group-host")
         self.env["TENURE_BENCH_SCALE_HOST"] = str(self.out / "scale-host")
         self.env["TENURE_BENCH_DRIVER"] = str(self.out / "driver")
+        self.env["TENURE_BENCH_GROWTH"] = str(self.out / "growth")
+        self.env["TENURE_BENCH_SQL"] = str(self.cargo_dir / "tenure-sql")
         self.env["TENURE_BENCH_PEERS"] = str(PEERS)
 
     def build(self, benchmarks: list[Benchmark]) -> None:

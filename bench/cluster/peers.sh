@@ -8,7 +8,7 @@ set -euo pipefail
 directory=$(realpath -m "$1")
 [ ! -e "$directory" ] || exit 0
 packages=(
-  etcd-server libzookeeper-java libcommons-{cli,io}-java libdropwizard-metrics-java
+  etcd-{client,server} libzookeeper-java libcommons-{cli,io}-java libdropwizard-metrics-java
   libjackson2-{annotations,core,databind}-java libnetty{,-buffer,-common}-java libslf4j-java
   libsnappy-java
 )

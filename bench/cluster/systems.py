@@ -92,6 +92,10 @@ class System(abc.ABC):
         logs = (path.read_text()[-2000:] for path in sorted(self.directory.glob("*.log")))
         raise RuntimeError("\n".join([f"{self.label} has no leader; its logs end with:", *logs]))
 
+    def leader_address(self) -> str:
+        """Waits for a leader, and returns its address for clients."""
+        return self.clients[self._leader_first()[0]]
+
     def _drive(self, targets: list[int], order: list[int], *workload: object) -> dict[str, float]:
         command = [self._driver, self.name, ",".join(self.clients[server] for server in targets)]
         command += [",".join(str(self._processes[server].pid) for server in order)]
