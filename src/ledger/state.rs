@@ -502,24 +502,9 @@ impl Ledger {
     /// Executes [`Query::Locks`] on the keys in `range`.
     pub(super) fn page_of_locks(&self, range: &KeyRange<'_>, limit: u64) -> QueryResult {
         let limit = limit_to_usize(limit.min(PAGE_MAX));
-        let mut keys = self.locks.keys(range, limit);
-        let (locks, visited) = self.first_views(&keys);
-        let has_more = visited < keys.len() || visited == limit;
-        keys.truncate(visited);
-        QueryResult::Locks(locks, keys.pop().filter(|_| has_more))
-    }
-
-    /// Describes locks until a page is full. Also returns how many of the keys it has visited.
-    fn first_views(&self, keys: &[Key]) -> (Vec<LockView>, usize) {
-        let (mut locks, mut bytes, mut visited) = (Vec::new(), 0, 0);
-        while let Some(key) = keys.get(visited).filter(|_| bytes < PAGE_BYTES) {
-            let records = self.locks.records_of_key(key);
-            let lock = self.lock(key);
-            bytes += codec::length(&lock).max(records as usize * RECORD_BYTES);
-            locks.extend(lock);
-            visited += 1;
-        }
-        (locks, visited)
+        let (locks, last) =
+            first_views(self.locks.views_in(&self.sessions, self.clock.now(), range), limit);
+        QueryResult::Locks(locks, last)
     }
 
     /// Returns the locks with the most waiters among the keys that start with `prefix`.
@@ -529,10 +514,13 @@ impl Ledger {
             let ttl_ms = self.locks.first_ttl(&lock.key);
             (lock, ttl_ms)
         };
-        BusiestLocks {
-            waiting: self.locks.waiter_count(),
-            locks: self.first_views(&keys).0.into_iter().map(with_ttl).collect(),
-        }
+        let view = |key: Key| {
+            let (records, lock) = (self.locks.records_of_key(&key), self.lock(&key));
+            (key, records, lock)
+        };
+        let (locks, _) = first_views(keys.into_iter().map(view), limit);
+        let locks = locks.into_iter().map(with_ttl).collect();
+        BusiestLocks { waiting: self.locks.waiter_count(), locks }
     }
 
     /// Returns up to `limit` of the leases that a granter has issued, sorted by name. Only names
@@ -583,4 +571,20 @@ impl Ledger {
             clamped: self.clock.clamped(),
         }
     }
+}
+
+/// Collects locks until a page is full, and then also returns the last key that it has visited.
+fn first_views(
+    views: impl Iterator<Item = (Key, u32, Option<LockView>)>,
+    limit: usize,
+) -> (Vec<LockView>, Option<Key>) {
+    let (mut locks, mut bytes) = (Vec::new(), 0);
+    for (visited, (key, records, lock)) in (1..=limit).zip(views) {
+        bytes += codec::length(&lock).max(records as usize * RECORD_BYTES);
+        locks.extend(lock);
+        if visited == limit || bytes >= PAGE_BYTES {
+            return (locks, Some(key));
+        }
+    }
+    (locks, None)
 }

@@ -110,10 +110,27 @@ impl LockTable {
 
     /// Returns a key's current holders, waiters and lock-delay, or `None` if it has none of these.
     pub(crate) fn lock_view(&self, sessions: &Sessions, now: u64, key: &Key) -> Option<LockView> {
-        let entry = self.find(key.borrowed())?;
+        self.view_of(sessions, now, key, self.find(key.borrowed())?)
+    }
+
+    /// Iterates over the keys in `range`, with their numbers of records and their views. Unlike a
+    /// lookup of each key, this has no cache miss in the hash table.
+    pub(crate) fn views_in<'a>(
+        &'a self,
+        sessions: &'a Sessions,
+        now: u64,
+        range: &'a KeyRange<'_>,
+    ) -> impl Iterator<Item = (Key, u32, Option<LockView>)> {
+        self.entries_in(range).map(move |(key, entry)| {
+            let view = self.view_of(sessions, now, &key, entry);
+            (key, self.records_in(entry), view)
+        })
+    }
+
+    fn view_of(&self, sessions: &Sessions, now: u64, key: &Key, entry: u32) -> Option<LockView> {
         let (mut delay_until, limit) =
             self.key_details(entry).map_or((0, 0), |x| (x.delay_until, x.limit));
-        let (mut holders, mut waiters) = (Vec::new(), Vec::new());
+        let (mut holders, mut waiters) = (Vec::with_capacity(1), Vec::new());
         for record in self.holders(entry) {
             let (expires_at, reason) = self.deadline(sessions, record);
             let delay = self.records[record].delay();
@@ -153,7 +170,11 @@ impl LockTable {
 
     /// Returns the number of grants and waiters of a key that is in use.
     pub(crate) fn records_of_key(&self, key: &Key) -> u32 {
-        self.details_of(key).map_or(1, |details| details.holders + details.waiting)
+        self.find(key.borrowed()).map_or(1, |entry| self.records_in(entry))
+    }
+
+    fn records_in(&self, entry: u32) -> u32 {
+        self.key_details(entry).map_or(1, |details| details.holders + details.waiting)
     }
 
     /// Returns how many waiters a release of `key` can unblock. A multi-key request can unblock any
