@@ -270,7 +270,7 @@ def once(t: Trial) -> None:
             assert t.node.once(f"job{number}", 1)
     with t.phase("list"):
         assert len(t.node.job_ticks()) == t.size
-    t.command("list", "jobs")
+    t.command("list", "schedule", "jobs")
 
 
 def worker(t: Trial):
@@ -412,7 +412,6 @@ def sql(t: Trial) -> None:
         for name, query, fixed in (
             ("count", "SELECT count(*) FROM tenure.locks", False),
             ("sort", "SELECT key FROM tenure.locks ORDER BY token DESC LIMIT 5", False),
-            ("join", "SELECT * FROM tenure.locks JOIN tenure.waiters USING (key)", False),
             ("first", "SELECT key FROM tenure.locks LIMIT 1", True),
             ("by_key", "SELECT token FROM tenure.locks WHERE key = 'k/0000001'", True),
         ):

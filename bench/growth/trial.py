@@ -125,10 +125,11 @@ class Trial(contextlib.ExitStack):
             return
         snapshot, restored = self.directory / "snapshot", self.directory / "restored"
         self.command("save", "snapshot", "save", snapshot)
-        with self.phase("restore"):
-            self.run("snapshot", "restore", snapshot, "--node-id=a", f"--data-dir={restored}")
+        # The restoration is refused while the old cluster runs.
         self._servers[0].kill()
         self._servers[0].wait()
+        with self.phase("restore"):
+            self.run("snapshot", "restore", snapshot, "--node-id=a", f"--data-dir={restored}")
         with self.phase("restart"):
             self._start_member()
             self.node.wait_ready()
