@@ -238,21 +238,24 @@ class Task(NonCopyable):
 
 
 async def _await_handler(core: _core.Task, handler: Awaitable[object]) -> None:
-    """Awaits a handler, and cancels it if it ignores a stop signal for too long."""
+    """Awaits a handler. Cancels it when its lease ends, or if it ignores a signal for too long."""
     import asyncio  # noqa: PLC0415  # Slow to import, and few handlers need it.
 
     loop = asyncio.get_running_loop()
     task = cast("asyncio.Task[None]", asyncio.current_task())
     timer: asyncio.TimerHandle
 
+    def next_poll() -> float:
+        return min(_STOPPING_POLL_S if core.stop() else _RUNNING_POLL_S, core.remaining)
+
     def poll() -> None:
         nonlocal timer
         if core.is_out_of_time:
             task.cancel()
         else:
-            timer = loop.call_later(_STOPPING_POLL_S if core.stop() else _RUNNING_POLL_S, poll)
+            timer = loop.call_later(next_poll(), poll)
 
-    timer = loop.call_later(_RUNNING_POLL_S, poll)
+    timer = loop.call_later(next_poll(), poll)
     try:
         await handler
     finally:
@@ -412,8 +415,8 @@ class Orchestrator(NonCopyable):
         exception. **A handler that returns has succeeded, even after a stop signal**, so raise if
         work remains.
 
-        A coroutine that ignores a stop signal is cancelled shortly before the schedule's
-        ``grace_ms`` or the timeout of :meth:`close` ends.
+        A coroutine is cancelled as soon as the run's lease ends. After any other stop signal, it is
+        cancelled shortly before the schedule's ``grace_ms`` or the timeout of :meth:`close` ends.
 
         Raises ``TypeError`` if the handler cannot be called with one argument.
         """
