@@ -367,7 +367,10 @@ class Gate(NonCopyable):
         if the lease is free, the holder is unknown, or the node uses an external lock service.
         """
         fields = self._core.leader()
-        return None if fields is None else Leader(*fields)
+        if fields is None:
+            return None
+        node, token, value, session = fields
+        return Leader(node, token, value, session == self._node._open.session().id)
 
     def drain(self, *, timeout: Duration = 10.0) -> None:
         """Rejects new writes and waits until no writes are in flight.

@@ -140,11 +140,16 @@ class Leader:
     """Leader of an election."""
 
     node: str
-    """Name of the leader's session. For a node's own session, this is the node ID."""
+    """Name of the leader's session. For a node's own session, this is the node ID.
+
+    Processes that share a certificate have the same name; see :attr:`is_self`.
+    """
     token: int
     """The leader's fencing token, greater than that of every earlier leader."""
     value: bytes
     """The leader's published value."""
+    is_self: bool = dataclasses.field(default=False, compare=False)
+    """Whether the leader is the node or session that has asked."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -14,7 +14,7 @@ from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure.enums import PeerState
 from tenure.errors import ClosedError
-from tenure.types import Duration, Leader, LockState, PeerChange
+from tenure.types import Duration, Holder, Leader, LockState, PeerChange
 
 __all__ = ["LeaderWatch", "PeerWatch", "Watch"]
 
@@ -46,9 +46,11 @@ def peer_change(fields: tuple[str, PeerState | None, PeerState, int]) -> PeerCha
     return PeerChange(*fields)
 
 
-def leader_of(state: LockState) -> Leader | None:
-    """Returns the leader according to a state of the election's lock."""
-    return Leader(state.node, state.token, state.metadata) if state.held else None
+def leader_of(state: LockState | Holder | None, asker: _core.Session) -> Leader | None:
+    """Returns the leader according to the state or the holder of the election's lock."""
+    if state is None or (isinstance(state, LockState) and not state.held):
+        return None
+    return Leader(state.node, state.token, state.metadata, state.session == asker.id)
 
 
 class BaseWatch(NonCopyable, Generic[State]):
@@ -123,8 +125,9 @@ class LeaderWatch(NonCopyable):
     like :class:`Watch`.
     """
 
-    def __init__(self, watch: Watch) -> None:
+    def __init__(self, watch: Watch, session: _core.Session) -> None:
         self._watch = watch
+        self._session = session
 
     def next(self, *, timeout: Duration | None = None) -> tuple[Leader | None] | None:
         """Waits for the next state and returns ``(leader,)``, or ``None`` after ``timeout``.
@@ -133,7 +136,7 @@ class LeaderWatch(NonCopyable):
         :meth:`Watch.next`.
         """
         state = self._watch.next(timeout=timeout)
-        return None if state is None else (leader_of(state),)
+        return None if state is None else (leader_of(state, self._session),)
 
     def close(self) -> None:
         """Closes the watch."""
@@ -143,7 +146,7 @@ class LeaderWatch(NonCopyable):
         return self
 
     def __next__(self) -> Leader | None:
-        return leader_of(next(self._watch))
+        return leader_of(next(self._watch), self._session)
 
     def __enter__(self) -> Self:
         return self

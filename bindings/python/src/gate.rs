@@ -43,6 +43,9 @@ pub fn already_finished(py: Python<'_>) -> PyErr {
     raise(py, &Error::new(Status::Misuse, "the permit is already finished or released"))
 }
 
+/// A leader's name, token, value and session.
+type LeaderFields<'py> = (String, u64, Bound<'py, PyBytes>, u64);
+
 /// The fields of `HeartbeatReply`, in declaration order.
 type ReplyFields = (u64, f64, u64);
 
@@ -225,9 +228,9 @@ impl Gate {
     }
 
     /// Returns the current holder of the lease key, as the fields of `Leader`.
-    fn leader<'py>(&self, py: Python<'py>) -> PyResult<Option<(String, u64, Bound<'py, PyBytes>)>> {
+    fn leader<'py>(&self, py: Python<'py>) -> PyResult<Option<LeaderFields<'py>>> {
         let leader = self.0.call(py, |g| Ok(g.leader()))?;
-        Ok(leader.map(|l| (l.node, l.token.0, PyBytes::new(py, &l.value))))
+        Ok(leader.map(|l| (l.node, l.token.0, PyBytes::new(py, &l.value), l.session.0)))
     }
 
     /// Stops admitting writes and waits for those in flight.

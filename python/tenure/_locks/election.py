@@ -34,7 +34,7 @@ from tenure.errors import (
     UnavailableError,
 )
 from tenure.types import DEFAULT_TTL, Duration, Key, Leader
-from tenure.watch import LeaderWatch
+from tenure.watch import LeaderWatch, leader_of
 
 LEADERSHIP_LOST_ERRORS = (ClosedError, ExpiredError, FencedError, NotHolderError)
 """Errors that a leader's work may raise because leadership was lost."""
@@ -231,15 +231,14 @@ class Election(NonCopyable):
 
     def leader(self) -> Leader | None:
         """Returns the current leader, or ``None`` if there is none. The read is linearizable."""
-        holder = self._owner.holder(self._name)
-        return None if holder is None else Leader(holder.node, holder.token, holder.metadata)
+        return leader_of(self._owner.holder(self._name), self._owner._core)
 
     def observe(self) -> LeaderWatch:
         """Watches the election.
 
         The watch reports the current leader first, then each change of leader or value.
         """
-        return LeaderWatch(self._owner.watch(self._name))
+        return LeaderWatch(self._owner.watch(self._name), self._owner._core)
 
     def _block_grant(self) -> Grant:
         """Returns a grant for whose work a shutdown waits."""

@@ -33,6 +33,7 @@ from tenure.aio._threads import wait_for_event
 from tenure.aio._watch import LeaderWatch
 from tenure.errors import CancelledError, ClosedError, Error
 from tenure.types import DEFAULT_TTL, Duration, Key, Leader
+from tenure.watch import leader_of
 
 
 class Stop(NonCopyable):
@@ -213,12 +214,11 @@ class Election(NonCopyable):
 
         See :meth:`tenure.Election.leader`.
         """
-        holder = await self._owner.holder(self._name)
-        return None if holder is None else Leader(holder.node, holder.token, holder.metadata)
+        return leader_of(await self._owner.holder(self._name), self._owner._sync._core)
 
     def observe(self) -> LeaderWatch:
         """Watches the election. See :meth:`tenure.Election.observe`."""
-        return LeaderWatch(self._owner.watch(self._name))
+        return LeaderWatch(self._owner.watch(self._name), self._owner._sync._core)
 
     async def __aenter__(self) -> Leadership:
         return Leadership(await self._lock.__aenter__())

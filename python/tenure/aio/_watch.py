@@ -109,8 +109,9 @@ class LeaderWatch(NonCopyable):
     :class:`tenure.watch.LeaderWatch`.
     """
 
-    def __init__(self, watch: Watch) -> None:
+    def __init__(self, watch: Watch, session: _core.Session) -> None:
         self._watch = watch
+        self._session = session
 
     async def next(self, *, timeout: Duration | None = None) -> tuple[Leader | None] | None:
         """Waits for the next state and returns ``(leader,)``, or ``None`` after ``timeout``.
@@ -118,7 +119,7 @@ class LeaderWatch(NonCopyable):
         The tuple distinguishes a timeout from ``(None,)``, which means that there is no leader.
         """
         state = await self._watch.next(timeout=timeout)
-        return None if state is None else (leader_of(state),)
+        return None if state is None else (leader_of(state, self._session),)
 
     def close(self) -> None:
         """Closes the watch."""
@@ -128,7 +129,7 @@ class LeaderWatch(NonCopyable):
         return self
 
     async def __anext__(self) -> Leader | None:
-        return leader_of(await self._watch.__anext__())
+        return leader_of(await self._watch.__anext__(), self._session)
 
     async def __aenter__(self) -> Self:
         return self

@@ -245,6 +245,7 @@ def test_standby_gate_reports_the_lease_holder_and_its_metadata(service) -> None
         expected = tenure.Leader("one", first.require(), b"10.0.0.1:6379")
         wait_until(lambda: second.leader() == expected, "the standby sees the holder")
         assert first.leader() == expected
+        assert (first.leader().is_self, second.leader().is_self) == (True, False)
         assert (second.status()["holder_hint"], first.status()["holder_hint"]) == ("one", None)
         first.resign(timeout=LIMIT)
         wait_until(second.check, "two is master")

@@ -357,3 +357,16 @@ def test_aio_watch_and_election():
             await asyncio.wait_for(task, LIMIT)
 
     asyncio.run(main())
+
+
+async def test_only_the_leader_recognizes_itself_among_nodes_of_one_name(service):
+    options = {"node_id": "app", "request_timeout": LIMIT}
+    with tenure.connect(service.address, **options) as first, first.election("x"):
+        async with tenure.aio.connect(service.address, **options) as second:
+            assert first.election("x").leader().is_self
+            seen = await second.election("x").leader()
+            assert (seen.node, seen.is_self) == ("app", False)
+            async with second.election("y"), second.election("y").observe() as own:
+                assert (await anext(own)).is_self
+                with first.election("y").observe() as other:
+                    assert not next(other).is_self

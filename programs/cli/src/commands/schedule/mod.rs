@@ -31,7 +31,7 @@ const RUN_COLUMNS: &[&str] =
 pub enum Action {
     #[command(flatten)]
     Schedule(ScheduleAction),
-    /// Show when and where `tenure once` last claimed each job
+    /// Show when and where `tenure once` last claimed each job; not whether it succeeded
     Jobs(once::JobsArgs),
 }
 
