@@ -476,6 +476,9 @@ class Orchestrator(NonCopyable):
         cluster answers, or until the node drains or closes. A refusal, such as by the ACL, is
         logged as an error. Without a cluster or a data directory, the write is immediate.
 
+        From this call on, the worker starts no run of that schedule with an older definition,
+        unless the write is refused. So declare the schedules before you register their handlers.
+
         The arguments are those of :meth:`schedule`, which waits for the write instead.
         """
         text = to_json("tasks", schedule_fields(schedule_id, tasks, fields))
@@ -737,8 +740,6 @@ class Orchestrator(NonCopyable):
 
     def _begin_drain(self) -> None:
         self._check_not_in_handler("drain the node")
-        # The successor of this process may have a newer definition.
-        self._declarations.stop_retrying()
 
     def _close_core(self, timeout: float) -> None:
         deadline = now() + timeout

@@ -92,6 +92,29 @@ impl Orchestrator {
         self.call(py, |o| o.validate(&parse::schedule(text)?))
     }
 
+    /// Holds a schedule in JSON back on this node until `write_declared` has written it.
+    fn declare(&self, py: Python<'_>, text: &str) -> PyResult<()> {
+        self.call(py, |o| o.declare(parse::schedule(text)?))
+    }
+
+    /// Writes a schedule that was passed to `declare`.
+    fn write_declared(&self, py: Python<'_>, text: &str) -> PyResult<()> {
+        self.call(py, |o| o.write_declared(&parse::schedule(text)?))
+    }
+
+    /// Gives up a declaration.
+    fn withdraw(&self, py: Python<'_>, schedule: &str) -> PyResult<()> {
+        self.call(py, |o| {
+            o.withdraw(schedule);
+            Ok(())
+        })
+    }
+
+    /// Returns whether the node is being drained.
+    fn is_draining(&self, py: Python<'_>) -> PyResult<bool> {
+        self.call(py, |o| Ok(o.is_draining()))
+    }
+
     /// Creates or replaces a schedule from JSON.
     fn put(&self, py: Python<'_>, text: &str, expected: Option<u64>) -> PyResult<u64> {
         self.call(py, |o| o.put_json(text, expected))
@@ -311,7 +334,7 @@ impl Task {
         self.inner.stop().as_str()
     }
 
-    /// True from shortly before a handler that must stop is given up.
+    /// True once the lease has ended, and from shortly before a handler that must stop is given up.
     #[getter]
     fn is_out_of_time(&self) -> bool {
         self.inner.is_out_of_time()

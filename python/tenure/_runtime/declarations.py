@@ -1,4 +1,7 @@
-"""Writes the schedules that a worker has declared, on a thread of its own."""
+"""Writes the schedules that a worker has declared, on a thread of its own.
+
+The core holds each of those schedules back on this node until its write has been answered.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class Declarations:
     def __init__(self, core: _core.Orchestrator) -> None:
         self._core = core
         self._pid = os.getpid()
-        self._stopping = Flag()
+        self._closing = Flag()
         # Re-entrant, because a signal handler may interrupt a call and make another.
         self._lock = native("RLock")()
         self._pending: dict[str, _Declaration] = {}
@@ -44,6 +47,7 @@ class Declarations:
         """Queues a definition. It replaces an earlier one for that ID."""
         declaration, end = _Declaration(text), Flag()
         with self._lock:
+            self._core.declare(text)
             self._pending[schedule_id] = declaration
             if self._thread_end is None:
                 start(self._run, "tenure-declare", end)
@@ -54,30 +58,33 @@ class Declarations:
         if self._pid != os.getpid():
             return
         with self._lock:
-            self._pending.pop(schedule_id, None)
+            if self._pending.pop(schedule_id, None) is not None:
+                self._core.withdraw(schedule_id)
             writing = self._writing
         if writing is not None and writing[0] == schedule_id:
             writing[1].wait()
 
-    def stop_retrying(self) -> None:
-        """Gives each definition one more try at most."""
-        self._stopping.set()
-
     def finish(self, timeout: float) -> None:
         """Stops retrying, and waits for the last tries unless the cluster is down."""
-        self.stop_retrying()
+        self._closing.set()
         end = self._thread_end
         if end is not None and not self._is_cluster_down and self._pid == os.getpid():
             end.wait(timeout)
 
     def _run(self, end: Flag) -> None:
         while self._has_work():
-            is_last_round = self._stopping.is_set()
+            is_last_round = self._is_stopping()
             if self._write_each():
                 continue
-            if is_last_round or (self._stopping.wait(_RETRY_S) and self._is_cluster_down):
+            if not is_last_round:
+                self._closing.wait(_RETRY_S)
+            if is_last_round or (self._is_stopping() and self._is_cluster_down):
                 self._give_up()
         end.set()
+
+    def _is_stopping(self) -> bool:
+        """Returns whether the successor of this process may have newer definitions by now."""
+        return self._closing.is_set() or self._core.is_draining()
 
     def _has_work(self) -> bool:
         with self._lock:
@@ -104,7 +111,7 @@ class Declarations:
                 return True
             self._writing = schedule_id, written
         try:
-            self._core.put(declaration.text, None)
+            self._core.write_declared(declaration.text)
             self._is_cluster_down = False
         except Error as error:
             self._is_cluster_down = isinstance(error, _OUTAGES)
@@ -124,5 +131,7 @@ class Declarations:
     def _give_up(self) -> None:
         with self._lock:
             abandoned, self._pending = self._pending, {}
+            for schedule_id in abandoned:
+                self._core.withdraw(schedule_id)
         for schedule_id in abandoned:
             log(logging.WARNING, "schedule %s was not written: the node is stopping", schedule_id)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import queue
+import threading
 
 import pytest
 
@@ -13,6 +14,7 @@ import tenure
 import tenure.aio
 from certs import CertificateAuthority
 from cluster import PATIENT, free_address
+from tenure._runtime import declarations
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -138,10 +140,19 @@ def test_script_that_only_declares_writes_its_schedules(site):
         assert schedule_ids(member) == ["a", "b", "c"]
 
 
-def test_draining_worker_does_not_write_its_old_definition_later(site, caplog):
-    with tenure.connect(request_timeout=0.2) as node, node.orchestrator() as orch:
+@pytest.mark.parametrize("over_http", [False, True])
+def test_draining_worker_does_not_write_its_old_definition_later(site, caplog, tmp_path, over_http):
+    token, token_file = "0123456789abcdef", tmp_path / "token"
+    token_file.touch(0o600)
+    token_file.write_text(token)
+    options = {"request_timeout": 0.2, "ops_token_file": token_file}
+    with tenure.connect(**options) as node, node.orchestrator() as orch:
         orch.declare("s", "work")
-        node.drain(timeout=LIMIT)
+        if over_http:
+            headers = {"Authorization": f"Bearer {token}"}
+            assert node.ops("/health/drain", "POST", headers).status == 200
+        else:
+            node.drain(timeout=LIMIT)
         wait_until(lambda: logged(caplog, logging.WARNING, "schedule s was not written"))
         with site.running() as member:
             node.wait_ready(timeout=LIMIT)
@@ -156,6 +167,51 @@ def test_refusal_is_logged_and_holds_up_no_other_schedule(site, caplog):
             orch.declare("app/own", "work")
             wait_until(lambda: logged(caplog, logging.ERROR, "cannot write schedule foreign"))
             assert wait_until(lambda: schedule_ids(member)) == ["app/own"]
+
+
+@pytest.mark.parametrize("is_driver", [True, False])
+def test_worker_runs_no_definition_that_it_is_replacing(member, monkeypatch, is_driver):
+    may_write, calls = threading.Event(), []
+
+    def start_late(run, *arguments, start=declarations.start):
+        start(lambda end: may_write.wait(LIMIT) and run(end), *arguments)
+
+    def count(schedule):
+        return sum(name == schedule for name, _ in calls)
+
+    monkeypatch.setattr(declarations, "start", start_late)
+    with (
+        member[0].orchestrator(drive=not is_driver) as old,
+        tenure.connect(member[1], **PATIENT) as node,
+        node.orchestrator(drive=is_driver) as orch,
+    ):
+        for name in ("changed", "disabled", "other"):
+            old.schedule(name, "work", every=0.2, params="old")
+        orch.declare("changed", "work", every=0.2, params="new")
+        orch.declare("disabled", "work", every=0.2, enabled=False)
+        orch.task("work")(lambda task: calls.append((task.schedule, task.params)))
+        wait_until(lambda: count("other") >= 3, "the schedule that is not declared")
+        may_write.set()
+        wait_until(lambda: count("changed") >= 3, "the new definition")
+        assert set(calls) == {("other", "old"), ("changed", "new")}
+        if is_driver:
+            assert old.get("disabled")["runs"] == old.history("disabled") == []
+
+        old.schedule("changed", "work", every=0.2, params="newer")
+        wait_until(lambda: ("changed", "newer") in calls, "the definition of a successor")
+
+
+def test_refused_declaration_holds_up_no_run(site, caplog):
+    params = queue.Queue()
+    with site.running() as member, member.orchestrator() as driver:
+        member.admin.set_acl("admin * admin\napp app/* schedule\n")
+        driver.schedule("app/s", "work", every=1, params="old")
+        with tenure.connect(**PATIENT) as node, node.orchestrator() as orch:
+            # A budget needs the permission on all names.
+            orch.declare("app/s", "work", every=1, params="new", budgets={"disk": 1})
+            orch.task("work")(lambda task: params.put(task.params))
+            wait_until(lambda: logged(caplog, logging.ERROR, "cannot write schedule app/s"))
+            assert params.get(timeout=LIMIT) == "old"
 
 
 @pytest.mark.parametrize("has_registered", [False, True])
