@@ -2,17 +2,18 @@
 //!
 //! Some hosts close every descriptor above 2 when they daemonise or spawn a program. The next file
 //! that the host opens reuses one of those descriptor numbers, so the library would write into the
-//! host's file. Each use therefore checks the device and inode first. The check costs one fstat(2),
-//! which takes under a microsecond. It cannot protect a file that takes the number between the
-//! check and the use.
+//! host's file. Each use therefore checks the device and inode first. The check costs one system
+//! call, which takes under a microsecond. It cannot protect a file that takes the number between
+//! the check and the use.
 
 #![allow(unsafe_code)]
 
 use std::fs::File;
 use std::io;
-use std::mem::{ManuallyDrop, MaybeUninit};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::MetadataExt;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+
+use super::platform::{self, Inode};
 
 /// A file, device or event descriptor owned by the library.
 #[derive(Debug)]
@@ -27,16 +28,8 @@ pub struct Descriptor {
 
 /// Returns the device and inode of an open file. Async-signal-safe.
 pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
-    let mut stat = MaybeUninit::<libc::stat>::uninit();
-    // SAFETY: `stat` is writable, and is not read unless the call succeeds.
-    unsafe {
-        if libc::fstat(fd, stat.as_mut_ptr()) != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        let stat = stat.assume_init();
-        #[allow(clippy::unnecessary_cast, reason = "`dev_t` differs between systems")]
-        Ok((stat.st_dev as u64, stat.st_ino))
-    }
+    // SAFETY: the descriptor is only examined. If it has been closed, the call fails.
+    Ok(platform::inode(unsafe { BorrowedFd::borrow_raw(fd) })?.identity)
 }
 
 /// Returns the number of descriptors that the process may open, if it is known.
@@ -67,9 +60,15 @@ impl Descriptor {
     /// # Errors
     /// Any error from fstat(2).
     pub fn new(file: File) -> io::Result<Descriptor> {
-        let was_linked = file.metadata()?.nlink() > 0;
-        let identity = identity(file.as_raw_fd())?;
-        Ok(Descriptor { identity, was_linked, file: ManuallyDrop::new(file) })
+        let Inode { identity, is_linked } = platform::inode(file.as_fd())?;
+        Ok(Descriptor { identity, was_linked: is_linked, file: ManuallyDrop::new(file) })
+    }
+
+    fn checked_inode(&self) -> io::Result<Inode> {
+        let inode = platform::inode(self.file.as_fd()).ok();
+        inode.filter(|inode| inode.identity == self.identity).ok_or_else(|| {
+            io::Error::other("the host closed a descriptor that belongs to the library")
+        })
     }
 
     /// Returns the file after checking that the descriptor still refers to it.
@@ -78,10 +77,7 @@ impl Descriptor {
     /// [`io::ErrorKind::Other`] if the host has closed the descriptor.
     #[inline]
     pub fn get(&self) -> io::Result<&File> {
-        if identity(self.raw()).is_ok_and(|now| now == self.identity) {
-            return Ok(&self.file);
-        }
-        Err(io::Error::other("the host closed a descriptor that belongs to the library"))
+        self.checked_inode().map(|_| &*self.file)
     }
 
     /// Like [`Descriptor::get`], but also checks that the file has not been unlinked. Data written
@@ -90,14 +86,13 @@ impl Descriptor {
     /// # Errors
     /// Same as [`Descriptor::get`]; [`io::ErrorKind::NotFound`] if the file was unlinked.
     pub fn get_linked(&self) -> io::Result<&File> {
-        let file = self.get()?;
-        if self.was_linked && file.metadata()?.nlink() == 0 {
+        if !self.checked_inode()?.is_linked && self.was_linked {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 "the file was deleted while in use",
             ));
         }
-        Ok(file)
+        Ok(&self.file)
     }
 
     /// Returns the raw descriptor without validation. It may now refer to one of the host's files.

@@ -6,16 +6,31 @@ use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::ClockFn;
+use rustix::fs::{AtFlags, StatxFlags};
+
+use super::{ClockFn, Inode};
 
 /// The clock that measures leases. It includes time spent suspended.
 pub(crate) const BOOTTIME: libc::clockid_t = libc::CLOCK_BOOTTIME;
 /// A monotonic clock that NTP does not slew.
 pub(crate) const RAW: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
+
+/// Examines an open file without reading its times. Once they have been read, Linux updates them at
+/// the next write, and the next sync must then write the inode too. Async-signal-safe.
+pub(crate) fn inode(fd: BorrowedFd<'_>) -> io::Result<Inode> {
+    match rustix::fs::statx(fd, c"", AtFlags::EMPTY_PATH, StatxFlags::INO | StatxFlags::NLINK) {
+        Ok(stat) => {
+            let device = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+            Ok(Inode { identity: (device, stat.stx_ino), is_linked: stat.stx_nlink > 0 })
+        }
+        // Linux has statx(2) since 4.11, and a sandbox may forbid it.
+        Err(_) => super::inode_by_fstat(fd),
+    }
+}
 
 /// Returns the function with which the gate's write path reads [`BOOTTIME`]: the vDSO's
 /// `clock_gettime`, or else libc's.

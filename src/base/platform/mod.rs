@@ -26,6 +26,19 @@ pub(crate) const HAS_RAW_CLONE: bool = cfg!(linux_api);
 pub(crate) type ClockFn =
     unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> std::ffi::c_int;
 
+/// What tells an open file from any other, and whether it still has a name.
+pub(crate) struct Inode {
+    /// Device and inode number.
+    pub(crate) identity: (u64, u64),
+    pub(crate) is_linked: bool,
+}
+
+fn inode_by_fstat(fd: std::os::fd::BorrowedFd<'_>) -> std::io::Result<Inode> {
+    let stat = rustix::fs::fstat(fd)?;
+    #[allow(clippy::unnecessary_cast, reason = "`dev_t` differs between systems")]
+    Ok(Inode { identity: (stat.st_dev as u64, stat.st_ino), is_linked: stat.st_nlink > 0 })
+}
+
 /// The memory that this process uses, in bytes. An unknown size is `None`.
 #[cfg(feature = "cluster")]
 pub(crate) struct ProcessMemory {

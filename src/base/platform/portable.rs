@@ -5,11 +5,11 @@ use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io::{self, ErrorKind::Unsupported};
 use std::ops::Range;
-use std::os::fd::RawFd;
+use std::os::fd::{BorrowedFd, RawFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use super::ClockFn;
+use super::{ClockFn, Inode};
 
 /// On macOS, unlike on Linux, `CLOCK_MONOTONIC` includes time spent suspended.
 #[cfg(target_os = "macos")]
@@ -18,6 +18,10 @@ pub(crate) const BOOTTIME: libc::clockid_t = libc::CLOCK_MONOTONIC;
 pub(crate) const BOOTTIME: libc::clockid_t = libc::CLOCK_BOOTTIME;
 /// POSIX has no second monotonic clock, so the library cannot detect a suspend or a slewed clock.
 pub(crate) const RAW: libc::clockid_t = BOOTTIME;
+
+pub(crate) fn inode(fd: BorrowedFd<'_>) -> io::Result<Inode> {
+    super::inode_by_fstat(fd)
+}
 
 pub(crate) fn gate_clock() -> ClockFn {
     /// Ignores the clock ID, because the C header passes the Linux value on every system.
