@@ -28,6 +28,7 @@ pub(crate) mod platform;
 pub mod process;
 #[cfg(feature = "cluster")]
 pub(crate) mod rejections;
+pub mod response_reader;
 pub mod rng;
 pub mod secret_file;
 #[cfg(test)]

@@ -187,21 +187,38 @@ const SYNCHRONOUS_SIGNALS: [libc::c_int; 7] = [
 #[expect(clippy::disallowed_methods, reason = "starts every thread of the library")]
 fn start<T>(name: &'static str, spawn: impl FnOnce(Builder) -> std::io::Result<T>) -> Result<T> {
     debug_assert!(name.len() <= 15);
-    let mut blocked = MaybeUninit::<libc::sigset_t>::uninit();
-    let mut old = MaybeUninit::<libc::sigset_t>::uninit();
-    // SAFETY: both sets are writable. The new thread inherits this mask, and the caller's mask is
-    // restored immediately afterwards.
-    unsafe {
-        libc::sigfillset(blocked.as_mut_ptr());
-        for signal in SYNCHRONOUS_SIGNALS {
-            libc::sigdelset(blocked.as_mut_ptr(), signal);
-        }
-        libc::pthread_sigmask(libc::SIG_SETMASK, blocked.as_ptr(), old.as_mut_ptr());
-    }
+    // The new thread inherits the mask.
+    let _blocked = BlockedSignals::new();
     let spawned = spawn(Builder::new().name(name.to_owned()).stack_size(STACK));
-    // SAFETY: `old` was written by the call above.
-    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, old.as_ptr(), std::ptr::null_mut()) };
     spawned.map_err(|e| Error::io(format_args!("cannot start thread {name}"), &e))
+}
+
+/// Keeps the host's signal handlers off this thread until it is dropped.
+pub(crate) struct BlockedSignals {
+    previous: libc::sigset_t,
+}
+
+impl BlockedSignals {
+    pub(crate) fn new() -> BlockedSignals {
+        let mut blocked = MaybeUninit::<libc::sigset_t>::zeroed();
+        let mut previous = MaybeUninit::<libc::sigset_t>::zeroed();
+        // SAFETY: both sets are writable, and all zeros is a valid set.
+        unsafe {
+            libc::sigfillset(blocked.as_mut_ptr());
+            for signal in SYNCHRONOUS_SIGNALS {
+                libc::sigdelset(blocked.as_mut_ptr(), signal);
+            }
+            libc::pthread_sigmask(libc::SIG_SETMASK, blocked.as_ptr(), previous.as_mut_ptr());
+            BlockedSignals { previous: previous.assume_init() }
+        }
+    }
+}
+
+impl Drop for BlockedSignals {
+    fn drop(&mut self) {
+        // SAFETY: the set is initialized.
+        unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.previous, std::ptr::null_mut()) };
+    }
 }
 
 #[cfg(test)]

@@ -150,7 +150,7 @@ pub(super) fn has_exited(pid: u32) -> bool {
     SCHEDULER.with_borrow(|scheduler| scheduler.processes[pid as usize].is_dead())
 }
 
-pub(super) fn can_suspend() -> bool {
+pub(crate) fn can_suspend() -> bool {
     current().is_some() && !std::thread::panicking()
 }
 
@@ -160,7 +160,7 @@ pub(super) fn now() -> Instant {
 }
 
 /// Suspends the current thread until `event` completes or `timeout` has passed.
-pub(super) fn wait(timeout: Duration, event: impl Future<Output = ()>) {
+pub(crate) fn wait(timeout: Duration, event: impl Future<Output = ()>) {
     let timeout = timeout.min(FOREVER);
     if can_suspend() {
         // Without a minimum, a thread that polls would keep virtual time from advancing.

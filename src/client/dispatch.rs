@@ -1,6 +1,6 @@
 //! [`RequestDispatcher`]: batches client operations, and retries them across members. It runs on
 //! the background thread of the *link* ([`super::ClusterLink`]), the client's connection to the
-//! cluster.
+//! cluster. While all goes well, [`super::first_attempts`] does the work instead.
 //!
 //! When a request times out or its connection breaks, the client cannot tell whether the operation
 //! was applied. A retry must not apply it twice, so operations fall into three groups:
@@ -31,9 +31,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::first_attempts::FirstAttempts;
 use super::hedging::{HedgedCall, Progress};
 use super::latency::ResponseLatency;
 use super::targets::{MemberTargets, TargetId};
@@ -62,8 +64,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(30);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Completion callback, which receives the operation as it was sent and its result. The callback
-/// runs at most once and must not block. It runs on the link's thread, on the thread that submits
-/// the operation, or on the thread that closes the link.
+/// runs at most once and must not block. It runs on the link's thread, or on a thread that submits
+/// an operation, waits for one, or closes the link.
 pub type RequestCallback = Box<dyn FnOnce(Request, Result<Outcome>) + Send>;
 
 /// Receives a link's events. Its methods run on the link's thread and must not block.
@@ -94,7 +96,7 @@ pub(super) struct PendingOperation {
 }
 
 impl PendingOperation {
-    fn complete(self, result: Result<Outcome>) {
+    pub fn complete(self, result: Result<Outcome>) {
         debug_assert!(
             self.attempts <= 1 || self.request.is_idempotent(),
             "an operation that is unsafe to retry is sent once"
@@ -110,6 +112,7 @@ pub(super) struct OperationQueue {
     /// Last sequence number assigned in each session.
     pub last_seq: HashMap<SessionId, u64>,
     pub close_error: Option<Error>,
+    pub first_attempts: FirstAttempts,
 }
 
 impl OperationQueue {
@@ -134,6 +137,12 @@ pub(super) struct RequestDispatcher {
     pub listener: Arc<dyn SessionListener>,
     pub queue: Mutex<OperationQueue>,
     pub submitted: Notify,
+    /// Notified when [`FirstAttempts`] needs its timer earlier.
+    pub timer_changed: Notify,
+    /// Held while a borrower completes operations, so that closing can wait for it.
+    pub completing: Mutex<()>,
+    /// The runtime of the link's thread.
+    pub runtime: OnceLock<Handle>,
     pub targets: Mutex<MemberTargets>,
     pub net: OnceLock<Net>,
     /// ID of the connection whose events are accepted, or 0 for none. This field is set when
@@ -212,14 +221,11 @@ impl RequestDispatcher {
         let mut queue = self.queue();
         let count = queue.waiting.partition_point(|next| next.request.op == Op::RenewSession);
         let batch = Vec::from_iter(queue.waiting.drain(..count.min(wire::OPERATIONS_MAX)));
-        queue.in_flight += batch.len();
-        drop(queue);
-        if !batch.is_empty() {
-            drop(task::spawn(self.clone().send_batch(batch)));
-        }
+        self.start_batch(queue, batch, None);
     }
 
-    fn take_batch(&self) -> Vec<PendingOperation> {
+    /// Sends the oldest queued operations.
+    fn send_next_batch(self: &Arc<RequestDispatcher>, slot: Option<OwnedSemaphorePermit>) {
         let mut queue = self.queue();
         let (mut batch, mut bytes, mut names) = (Vec::new(), 0, 0);
         while let Some(next) = queue.waiting.front() {
@@ -231,8 +237,14 @@ impl RequestDispatcher {
             }
             batch.extend(queue.waiting.pop_front());
         }
-        queue.in_flight += batch.len();
-        batch
+        self.start_batch(queue, batch, slot);
+    }
+
+    /// Runs `work` on the link's thread, unless the link closes first.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        if let Some(runtime) = self.runtime.get() {
+            drop(task::spawn_on(runtime, work));
+        }
     }
 
     pub fn latency(&self) -> MutexGuard<'_, ResponseLatency> {
@@ -363,7 +375,7 @@ impl RequestDispatcher {
     /// Refreshes the cached term and member list in the background.
     pub fn refresh_members(self: &Arc<RequestDispatcher>, connection: Connection) {
         let dispatcher = self.clone();
-        drop(task::spawn(async move {
+        self.spawn(async move {
             let response = dispatcher
                 .send(&connection, &ClientRequest::Query(ClientQuery::Members), dispatcher.timeout)
                 .await;
@@ -381,7 +393,7 @@ impl RequestDispatcher {
                 }
                 *lock(&dispatcher.members) = (term, members);
             }
-        }));
+        });
     }
 
     /// Resolves the configured DNS names, and adds each resulting address as a target. A connection
@@ -430,7 +442,7 @@ impl RequestDispatcher {
     /// Switches to the leader if a connection to it is already open, and otherwise starts
     /// connecting to the leader. `leader` is the leader address reported by the member at the other
     /// end of `from`.
-    fn prefer_leader(self: &Arc<RequestDispatcher>, leader: Option<String>, from: &Connection) {
+    pub fn prefer_leader(self: &Arc<RequestDispatcher>, leader: Option<String>, from: &Connection) {
         let Some(net) = self.net.get() else { return };
         let name = peer_name(from);
         let members = lock(&self.members);
@@ -448,11 +460,19 @@ impl RequestDispatcher {
 
     /// Sends and retries a batch until every operation has completed or reached its deadline.
     pub async fn send_batch(self: Arc<RequestDispatcher>, batch: Vec<PendingOperation>) {
-        // Each attempt is tagged with the indexes in `batch` of the operations that it sends. A
-        // completed operation is replaced by `None`.
-        let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
         let hedge_delay = self.latency().hedge_delay();
-        let mut call = HedgedCall::<Vec<usize>>::new(self.clone(), hedge_delay);
+        let call = HedgedCall::new(self.clone(), hedge_delay);
+        self.finish_batch(batch, call).await;
+    }
+
+    /// Each attempt of `call` is tagged with the indexes in `batch` of the operations that it sends.
+    pub async fn finish_batch(
+        self: Arc<RequestDispatcher>,
+        batch: Vec<PendingOperation>,
+        mut call: HedgedCall<Vec<usize>>,
+    ) {
+        // A completed operation is replaced by `None`.
+        let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
         while let Some(deadline) = batch.iter().flatten().map(|p| p.deadline).min() {
             match call.next(deadline).await {
                 Progress::Deadline => {
@@ -659,12 +679,7 @@ impl RequestDispatcher {
             while !self.queue().waiting.is_empty() {
                 let slot = self.next_slot().await;
                 self.send_renewals();
-                let batch = self.take_batch();
-                let dispatcher = self.clone();
-                drop(task::spawn(async move {
-                    dispatcher.send_batch(batch).await;
-                    drop(slot);
-                }));
+                self.send_next_batch(slot);
             }
             self.submitted.notified().await;
         }
@@ -673,6 +688,9 @@ impl RequestDispatcher {
     /// Waits until the next batch may be sent. Returns `None` if the batch is to be sent without a
     /// slot, because none became free in time.
     async fn next_slot(self: &Arc<RequestDispatcher>) -> Option<OwnedSemaphorePermit> {
+        if let Ok(slot) = self.slots.clone().try_acquire_owned() {
+            return Some(slot);
+        }
         loop {
             let interval = BATCH_INTERVAL.max(self.latency().peak().unwrap_or_default() / 16);
             match tokio::time::timeout(interval, self.slots.clone().acquire_owned()).await {
@@ -687,7 +705,11 @@ impl RequestDispatcher {
         let mut queue = self.queue();
         queue.close_error.get_or_insert_with(|| reason.clone());
         let waiting = std::mem::take(&mut queue.waiting);
+        let sent = std::mem::take(&mut queue.first_attempts);
         drop(queue);
+        sent.recall_loan();
         waiting.into_iter().for_each(|p| p.complete(Err(reason.clone())));
+        drop(sent);
+        drop(lock(&self.completing));
     }
 }

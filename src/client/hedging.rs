@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::dispatch::{ConnectError, RETRY_DELAY, RequestDispatcher, now, unavailable};
 use super::targets::TargetId;
-use super::wire::{ClientRequest, ClientResponse};
+use super::wire::{ClientRequest, ClientResponse, decode_response};
 use crate::base::{Error, Result, Status};
-use crate::net::Connection;
+use crate::net::{Call, Connection};
 
 /// An event that the caller of [`HedgedCall::next`] must handle.
 pub(super) enum Progress<T> {
@@ -61,7 +61,41 @@ pub(super) struct HedgedCall<T> {
 
 impl<T: Send + 'static> HedgedCall<T> {
     pub fn new(dispatcher: Arc<RequestDispatcher>, hedge_delay: Duration) -> HedgedCall<T> {
-        let mut call = HedgedCall {
+        let mut call = HedgedCall::without_attempts(dispatcher, hedge_delay);
+        call.connect();
+        call
+    }
+
+    /// Continues a request whose first attempt has been sent to `target` already.
+    pub fn resume(
+        dispatcher: Arc<RequestDispatcher>,
+        tag: T,
+        target: TargetId,
+        call: Call,
+        response: Option<Result<ClientResponse>>,
+    ) -> HedgedCall<T> {
+        let (connection, sent_at) = (call.connection().clone(), call.sent_at());
+        let hedge_delay = dispatcher.latency().hedge_delay();
+        let mut hedged = HedgedCall::without_attempts(dispatcher, hedge_delay);
+        hedged.target = Some(target);
+        hedged.busy.push(connection.id());
+        hedged.hedge_after(sent_at);
+        let attempt = async move {
+            let response = match response {
+                Some(response) => response,
+                None => call.response().await.and_then(|bytes| decode_response(&bytes)),
+            };
+            Step::Finished { tag, target, connection, sent_at, response }
+        };
+        hedged.steps.push(attempt.boxed());
+        hedged
+    }
+
+    fn without_attempts(
+        dispatcher: Arc<RequestDispatcher>,
+        hedge_delay: Duration,
+    ) -> HedgedCall<T> {
+        HedgedCall {
             dispatcher,
             steps: FuturesUnordered::new(),
             busy: Vec::new(),
@@ -70,9 +104,7 @@ impl<T: Send + 'static> HedgedCall<T> {
             hedge_delay,
             has_skipped_member: false,
             last_error: None,
-        };
-        call.connect();
-        call
+        }
     }
 
     fn connect(&mut self) {
@@ -88,8 +120,8 @@ impl<T: Send + 'static> HedgedCall<T> {
         self.next_attempt = Some(now() + self.dispatcher.jitter(RETRY_DELAY));
     }
 
-    fn hedge_later(&mut self) {
-        self.next_attempt = Some(now() + self.hedge_delay);
+    fn hedge_after(&mut self, start: Instant) {
+        self.next_attempt = Some(start + self.hedge_delay);
         self.hedge_delay = (self.hedge_delay * 2).min(self.dispatcher.latency().longest_wait());
     }
 
@@ -170,14 +202,14 @@ impl<T: Send + 'static> HedgedCall<T> {
                     let has_skipped_member = std::mem::take(&mut self.has_skipped_member);
                     // Do not duplicate an attempt that is still in flight on this connection.
                     if !self.busy.contains(&connection.id()) {
-                        self.hedge_later();
+                        self.hedge_after(now());
                         return Progress::Connected(connection);
                     }
                     if has_skipped_member {
                         // On a long link, a handshake outlasts a round over all members.
                         self.retry_soon();
                     } else {
-                        self.hedge_later();
+                        self.hedge_after(now());
                     }
                 }
                 Step::Finished { tag, target, connection, sent_at, response } => {

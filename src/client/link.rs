@@ -20,6 +20,8 @@ use super::wire::{
     self, ClientQuery, ClientQueryResult, ClientRequest, EVENTS, MEMBERS_CHANGED, Member,
 };
 use crate::base::interrupt::{receive, uninterruptible};
+use crate::base::process::BlockedSignals;
+use crate::base::response_reader::ResponseReader;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
 use crate::base::timekeeping::TimingCriticalGuard;
@@ -96,8 +98,15 @@ impl ConnectionHandler for EventHandler {
         }
     }
 
+    fn input_received(&self) {
+        if let Some(dispatcher) = self.0.upgrade() {
+            dispatcher.collect_responses();
+        }
+    }
+
     fn closed(&self, connection: &Connection, _reason: &Error) {
         let Some(dispatcher) = self.0.upgrade() else { return };
+        dispatcher.collect_responses();
         dispatcher.listener.disconnected(&peer_name(connection));
         if dispatcher.attached.compare_exchange(connection.id(), 0, SeqCst, SeqCst).is_ok() {
             dispatcher.reconnect();
@@ -128,6 +137,9 @@ pub(super) fn new_dispatcher(
         listener,
         queue: Mutex::default(),
         submitted: Notify::new(),
+        timer_changed: Notify::new(),
+        completing: Mutex::default(),
+        runtime: OnceLock::new(),
         targets: Mutex::new(MemberTargets::new(options.addresses.clone())),
         net: OnceLock::new(),
         attached: AtomicU64::new(0),
@@ -166,6 +178,7 @@ pub(super) fn open_net(
         breaker: options.breaker,
         ..net::NetSettings::default()
     };
+    drop(dispatcher.runtime.set(Handle::current()));
     let service = Arc::new(EventHandler(Arc::downgrade(dispatcher)));
     let (transport, security, rng) = (options.transport, options.security, options.rng);
     Net::new(net::NetSetup {
@@ -193,6 +206,7 @@ async fn serve(
     };
     drop(dispatcher.net.set(net.clone()));
     drop(task::spawn(dispatcher.clone().run()));
+    drop(task::spawn(dispatcher.clone().hand_over_overdue()));
     drop(task::spawn(dispatcher.clone().resolve_on_failure()));
     drop(started.send(Ok(Handle::current())));
     drop(stopped.await);
@@ -298,6 +312,11 @@ impl ClusterLink {
                 if is_renewal {
                     // Renewals jump the queue, so that a backlog cannot make leases expire.
                     queue.waiting.push_front(pending);
+                } else if queue.waiting.is_empty() && queue.in_flight == 0 {
+                    // No other operation could share the batch. While this thread writes to the
+                    // connection, a signal handler would hold up the link's thread.
+                    let _blocked = BlockedSignals::new();
+                    return self.dispatcher.start_batch(queue, vec![pending], None);
                 } else {
                     queue.waiting.push_back(pending);
                 }
@@ -307,6 +326,11 @@ impl ClusterLink {
         };
         drop(queue);
         done(request, Err(rejection));
+    }
+
+    /// Returns the means for a waiting thread to read the responses to operations itself.
+    pub(crate) fn response_reader(&self) -> Arc<dyn ResponseReader> {
+        Arc::new(self.dispatcher.clone())
     }
 
     /// Reserves a sequence number for an operation that the caller is about to submit.

@@ -6,6 +6,7 @@
 
 mod dispatch;
 mod download;
+mod first_attempts;
 mod hedging;
 mod latency;
 mod link;

@@ -12,6 +12,7 @@ use super::{Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, Memory
 use crate::base::code::code_enum;
 use crate::base::completion::exactly_once;
 use crate::base::interrupt::receive;
+use crate::base::response_reader::ResponseReader;
 use crate::base::{
     Error, FeatureLevel, Key, LedgerLimit, Moment, Result, SessionId, Status, Token,
 };
@@ -87,6 +88,11 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.submit(request, Box::new(move |outcome| drop(sender.send(outcome))));
         receive(&receiver)?
+    }
+
+    /// On a client: lets a thread that waits for an operation read the response itself.
+    fn response_reader(&self) -> Option<&Arc<dyn ResponseReader>> {
+        None
     }
 
     /// Returns an unused value for [`Request::seq`], or 0 if this backend neither repeats nor
@@ -285,6 +291,28 @@ impl Engine {
     /// Executes an operation that may safely arrive late; see [`Op::overwrites`].
     pub(crate) fn execute_op(&self, session: SessionId, op: impl Into<Op>) -> Result<Outcome> {
         self.execute(&unordered(session, op.into()))
+    }
+
+    /// Like [`receive`], for the result of an operation, and for a caller that holds no mutex.
+    pub(crate) fn receive<T>(&self, receiver: &mpsc::Receiver<T>) -> Result<T> {
+        let mut result = None;
+        if let Some(reader) = self.response_reader() {
+            reader.read(&mut || {
+                result = receiver.try_recv().ok();
+                result.is_none()
+            });
+        }
+        result.map_or_else(|| receive(receiver), Ok)
+    }
+
+    /// Like [`Engine::execute_op`], for a caller that holds no mutex.
+    pub(crate) fn execute_for_host(&self, session: SessionId, op: Op) -> Result<Outcome> {
+        if self.response_reader().is_none() {
+            return self.execute_op(session, op);
+        }
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.submit_op(session, op, Box::new(move |outcome| drop(sender.send(outcome))));
+        self.receive(&receiver)?
     }
 
     /// Non-blocking form of [`Engine::execute_op`].

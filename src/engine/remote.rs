@@ -33,6 +33,7 @@ use super::{
     QueryCompletion, SessionRequestId,
 };
 use crate::base::interrupt::receive_within;
+use crate::base::response_reader::ResponseReader;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, LedgerLimit, Result, SessionId, Status, Token};
 use crate::client::{
@@ -443,6 +444,7 @@ impl SessionListener for Arc<ClientEngineCore> {
 /// and event callbacks.
 pub struct ClientEngine {
     link: Arc<ClusterLink>,
+    reader: Arc<dyn ResponseReader>,
     core: Arc<ClientEngineCore>,
     cluster: String,
     timeout: Duration,
@@ -503,7 +505,7 @@ impl ClientEngine {
                 core.reconcile_watch(pattern.clone());
             }
         }));
-        Ok(ClientEngine { link, core, cluster, timeout })
+        Ok(ClientEngine { reader: link.response_reader(), link, core, cluster, timeout })
     }
 
     /// Returns the cluster's name.
@@ -620,6 +622,10 @@ impl Backend for ClientEngine {
                 }
             }),
         );
+    }
+
+    fn response_reader(&self) -> Option<&Arc<dyn ResponseReader>> {
+        Some(&self.reader)
     }
 
     fn next_seq(&self, session: SessionId) -> u64 {

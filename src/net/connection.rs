@@ -14,7 +14,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -28,10 +28,11 @@ use crate::base::{Error, Result, Status};
 
 use super::breaker::CircuitBreaker;
 use super::budget::MemoryBudget;
+use super::driver::ConnectionDriver;
 use super::frame::{self, Method};
 use super::hello::{ConnectionClass, ConnectionRejection, Hello};
-use super::now;
 use super::tls::SignedCertificate;
+use super::transport::InputWatch;
 
 /// [`Connection::responses_sent`] waits while more than this many bytes are unsent.
 const BACKLOG: usize = 64 << 10;
@@ -67,7 +68,7 @@ impl Default for ConnectionLimits {
 
 /// A future that resolves to a response. A response larger than the connection class's payload cap
 /// is sent in chunks. To accept such a response, the caller must raise
-/// [`CallOptions::response_cap`].
+/// [`super::CallOptions::response_cap`].
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
 /// A future that resolves when a connection may process more input.
@@ -91,6 +92,9 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
         let _ = (from, method, body);
     }
+
+    /// Called after the connection's task has received input, which may have answered calls.
+    fn input_received(&self) {}
 
     /// Returns a future if the connection must wait before it processes more input. It keeps
     /// sending meanwhile.
@@ -200,6 +204,20 @@ pub(super) struct ConnectionState {
     pub request_bytes: usize,
     pub is_read_paused: bool,
     pub close_reason: Option<Error>,
+    /// The stream and its buffers, while no thread is using them.
+    pub idle_driver: Option<Box<ConnectionDriver>>,
+    /// Whether the task has been polled while another thread had the driver.
+    pub is_poll_due: bool,
+    /// Set if other threads may use the driver.
+    pub input_watch: Option<Weak<dyn InputWatch>>,
+}
+
+impl ConnectionState {
+    pub fn wake_driver(&self) {
+        if let Some(waker) = &self.driver {
+            waker.wake_by_ref();
+        }
+    }
 }
 
 pub(super) struct ConnectionCore {
@@ -304,12 +322,12 @@ impl ConnectionCore {
         state.request_bytes = state.request_bytes.saturating_sub(bytes);
         if state.is_read_paused && state.request_bytes <= self.limits.in_bytes {
             state.is_read_paused = false;
-            wake(state.driver.as_ref());
+            state.wake_driver();
         }
     }
 
-    /// Queues a frame. Fails if the send buffer is full.
-    pub fn send(
+    /// Queues a frame without waking the driver. Fails if the send buffer is full.
+    pub fn queue(
         &self,
         state: &mut ConnectionState,
         kind: EnvelopeKind,
@@ -331,9 +349,7 @@ impl ConnectionCore {
                 ),
             ));
         }
-        frame::encode_into(kind, id, method, payload, &mut state.out)?;
-        wake(state.driver.as_ref());
-        Ok(())
+        frame::encode_into(kind, id, method, payload, &mut state.out)
     }
 
     pub fn has_space(&self, state: &ConnectionState, bytes: usize) -> bool {
@@ -341,7 +357,7 @@ impl ConnectionCore {
         state.out.is_empty() || state.out.len() + bytes <= self.limits.out_bytes
     }
 
-    /// Queues a small control frame, bypassing the limit of [`ConnectionCore::send`]. If the
+    /// Queues a small control frame, bypassing the limit of [`ConnectionCore::queue`]. If the
     /// backlog exceeds twice that limit, the peer is not reading and the connection is closed.
     pub fn send_control(
         &self,
@@ -362,13 +378,13 @@ impl ConnectionCore {
         {
             state.close_reason = Some(error);
         }
-        wake(state.driver.as_ref());
+        state.wake_driver();
     }
 
     pub fn close(&self, reason: Error) {
         let mut state = self.state();
         state.close_reason.get_or_insert(reason);
-        wake(state.driver.as_ref());
+        state.wake_driver();
     }
 
     /// Cleans up after the connection's task exits: fails outstanding calls, aborts running
@@ -382,7 +398,9 @@ impl ConnectionCore {
         let (outstanding, serving) =
             (std::mem::take(&mut state.outstanding), std::mem::take(&mut state.serving));
         let space_waiters = std::mem::take(&mut state.space_waiters);
+        let driver = state.idle_driver.take();
         drop(state);
+        drop(driver);
         space_waiters.into_iter().for_each(Waker::wake);
         if let Some(breaker) = &self.breaker
             && !outstanding.is_empty()
@@ -436,30 +454,6 @@ impl Drop for ResponseCharge {
             let waiting = std::mem::take(&mut self.core.state().space_waiters);
             waiting.into_iter().for_each(Waker::wake);
         }
-    }
-}
-
-pub(super) fn wake(waker: Option<&Waker>) {
-    if let Some(waker) = waker {
-        waker.wake_by_ref();
-    }
-}
-
-/// Per-request options.
-#[derive(Clone, Copy, Debug)]
-pub struct CallOptions {
-    /// Method to call.
-    pub method: Method,
-    /// Maximum time to wait for the response.
-    pub timeout: Duration,
-    /// Maximum response size, in bytes. `None` uses the connection class's payload cap.
-    pub response_cap: Option<usize>,
-}
-
-impl CallOptions {
-    /// Creates options that use the connection class's payload cap.
-    pub fn new(method: Method, timeout: Duration) -> CallOptions {
-        CallOptions { method, timeout, response_cap: None }
     }
 }
 
@@ -519,94 +513,14 @@ impl Connection {
     /// [`Status::Unavailable`] if the send buffer is full, [`Status::Limit`] if `body` is too
     /// large, or the close reason if the connection is closed.
     pub fn send_event(&self, method: Method, body: &[u8]) -> Result<()> {
-        self.0.send(&mut self.0.state(), EnvelopeKind::NetEvent, 0, method, body)
-    }
-
-    fn next_request_id(&self, state: &mut ConnectionState) -> Result<u64> {
-        if self.0.side == ConnectionSide::Acceptor {
-            return Err(Error::new(
-                Status::Misuse,
-                "cannot send a request on an accepted connection",
-            ));
-        }
-        if state.outstanding.len() >= self.0.limits.in_flight {
-            return Err(Error::new(
-                Status::Unavailable,
-                format!(
-                    "the limit of {} in-flight requests to {} has been reached",
-                    self.0.limits.in_flight, self.0.remote.hello.party
-                ),
-            ));
-        }
-        Ok(state.last_id + 1)
-    }
-
-    /// Sends a request and waits for the response. Dropping the future cancels the request on both
-    /// sides.
-    ///
-    /// # Errors
-    /// - The error returned by the peer.
-    /// - [`Status::Unavailable`] on timeout, or if a local limit is reached.
-    /// - [`Status::Limit`] if `body` is too large.
-    /// - [`Status::Misuse`] if called on the accepting side.
-    /// - The close reason, if the connection is closed.
-    pub async fn call(&self, options: CallOptions, body: &[u8]) -> Result<Bytes> {
-        let (id, mut response) = {
-            let mut state = self.0.state();
-            let id = self.next_request_id(&mut state)?;
-            self.0.send(&mut state, EnvelopeKind::NetRequest, id, options.method, body)?;
-            state.last_id = id;
-            let (sender, receiver) = oneshot::channel();
-            let cap = options.response_cap.unwrap_or(self.0.class.payload_cap());
-            state
-                .outstanding
-                .insert(id, OutstandingCall { cap, chunks: BytesMut::new(), response: sender });
-            (id, receiver)
-        };
-        let _cancel = CancelOnDrop { core: &self.0, id };
-        let (sent_at, breaker) = (now(), self.0.breaker.as_ref());
-        let first_wait = if breaker.is_some() { options.timeout / 2 } else { options.timeout };
-        let mut result = tokio::time::timeout(first_wait, &mut response).await;
-        if result.is_err() && breaker.is_some() {
-            // A peer that is merely slow still replies to the ping, which keeps the breaker closed.
-            self.ping();
-            result = tokio::time::timeout(options.timeout - first_wait, &mut response).await;
-        }
-        match result {
-            Ok(Ok(response)) => response,
-            Ok(Err(_)) => {
-                Err(self.0.state().close_reason.clone().unwrap_or_else(|| Status::Closed.into()))
-            }
-            Err(_) => {
-                breaker.iter().for_each(|breaker| breaker.record_timeout(sent_at));
-                Err(Error::new(
-                    Status::Unavailable,
-                    format!(
-                        "no response from {} within {} ms",
-                        self.0.remote.hello.party,
-                        options.timeout.as_millis()
-                    ),
-                ))
-            }
-        }
+        let mut state = self.0.state();
+        self.0.queue(&mut state, EnvelopeKind::NetEvent, 0, method, body)?;
+        state.wake_driver();
+        Ok(())
     }
 
     /// Queues a ping. The reply proves that the peer process is running.
     pub(super) fn ping(&self) {
         self.0.send_control(&mut self.0.state(), EnvelopeKind::NetPing, 0, &[]);
-    }
-}
-
-struct CancelOnDrop<'a> {
-    core: &'a Arc<ConnectionCore>,
-    id: u64,
-}
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        let mut state = self.core.state();
-        if state.outstanding.remove(&self.id).is_some() {
-            self.core.send_control(&mut state, EnvelopeKind::NetCancel, self.id, &[]);
-        }
     }
 }

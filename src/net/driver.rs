@@ -1,11 +1,18 @@
-//! A connection's I/O task, the *driver*. No other task reads or writes the byte stream.
+//! A connection's *driver*, which reads and writes the byte stream, and the task that runs it.
+//!
+//! On a client, the thread of a caller may *borrow* the driver to write its request or to read its
+//! response, which saves the wake-ups of the task's thread. A borrower never blocks, and leaves
+//! everything unusual to the task: a full socket, an error, a timer, or any frame but a response.
+//! It polls the stream with the task's waker, so the task hears of whatever remains. The task never
+//! waits for a borrower either. It is woken when the driver is returned.
 //!
 //! A *budgeted* connection is an incoming connection from a non-member. Its buffers count against
 //! the memory budget shared by all clients.
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -21,7 +28,7 @@ use super::connection::{
 };
 use super::frame::{self, Frame, Method};
 use super::now;
-use super::transport::Duplex;
+use super::transport::{Duplex, InputWatch};
 
 /// Minimum and maximum buffer space reserved for one read, in bytes.
 const READ_MIN: usize = 16 << 10;
@@ -40,6 +47,8 @@ pub(super) struct ConnectionDriver {
     core: Arc<ConnectionCore>,
     stream: Box<dyn Duplex>,
     input: BytesMut,
+    /// A frame that a borrower has left to the task. It precedes `input`.
+    left_frame: Option<Frame>,
     /// Set while the handler makes the input wait.
     input_turn: Option<InputTurn>,
     writing: Vec<u8>,
@@ -51,21 +60,117 @@ pub(super) struct ConnectionDriver {
     timer: Pin<Box<Sleep>>,
 }
 
-impl Drop for ConnectionDriver {
+/// Who runs the driver.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Runner {
+    Task,
+    Borrower,
+}
+
+/// The task of a connection. The connection ends when it is dropped.
+pub(super) struct ConnectionTask(Arc<ConnectionCore>);
+
+impl ConnectionTask {
+    pub fn new(
+        core: Arc<ConnectionCore>,
+        stream: Box<dyn Duplex>,
+        input_watch: Option<Weak<dyn InputWatch>>,
+    ) -> ConnectionTask {
+        let driver = Box::new(ConnectionDriver::new(core.clone(), stream));
+        let mut state = core.state();
+        (state.idle_driver, state.input_watch) = (Some(driver), input_watch);
+        drop(state);
+        ConnectionTask(core)
+    }
+
+    fn poll(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        let mut state = self.0.state();
+        let Some(mut driver) = state.idle_driver.take() else {
+            (state.is_poll_due, state.driver) = (true, Some(cx.waker().clone()));
+            return state
+                .close_reason
+                .clone()
+                .map_or(Poll::Pending, |error| Poll::Ready(Err(error)));
+        };
+        // Frames queued during this poll are written in it, so queuing them need not wake the task.
+        state.driver = None;
+        drop(state);
+        let polled = driver.poll_io(cx);
+        self.0.state().idle_driver = Some(driver);
+        self.0.handler.input_received();
+        polled
+    }
+
+    /// Runs until the connection closes.
+    pub async fn run(self) {
+        if let Err(error) = std::future::poll_fn(|cx| self.poll(cx)).await {
+            self.0.state().close_reason.get_or_insert(error);
+        }
+    }
+}
+
+impl Drop for ConnectionTask {
     fn drop(&mut self) {
-        self.core.finish();
-        self.core.update_charge(&self.core.state(), 0);
+        self.0.finish();
+        self.0.update_charge(&self.0.state(), 0);
+    }
+}
+
+impl Connection {
+    /// Returns the means to wait for input, if this connection's driver can be borrowed.
+    pub fn input_watch(&self) -> Option<Arc<dyn InputWatch>> {
+        self.0.state().input_watch.as_ref()?.upgrade()
+    }
+
+    /// Writes the queued frames on this thread if possible, and otherwise has the task write them.
+    pub fn flush(&self) {
+        self.borrow_driver(|_, _| Ok(()));
+    }
+
+    /// Receives the responses that have arrived, on this thread if possible. Calls no handler but
+    /// [`super::ConnectionHandler::cap`] and those that measure the input.
+    pub fn receive_responses(&self) {
+        self.borrow_driver(|driver, cx| driver.read(cx, Runner::Borrower));
+    }
+
+    fn borrow_driver(
+        &self,
+        work: impl FnOnce(&mut ConnectionDriver, &mut Context<'_>) -> Result<()>,
+    ) {
+        let mut state = self.0.state();
+        let waker = state.driver.clone().filter(|_| state.input_watch.is_some());
+        let Some((waker, mut driver)) =
+            waker.and_then(|waker| Some((waker, state.idle_driver.take()?)))
+        else {
+            return state.wake_driver();
+        };
+        drop(state);
+        let cx = &mut Context::from_waker(&waker);
+        let run = AssertUnwindSafe(|| {
+            work(&mut driver, cx)?;
+            match driver.poll_write(cx) {
+                Poll::Ready(result) => result,
+                Poll::Pending => Ok(()),
+            }
+        });
+        let result = catch_unwind(run).unwrap_or_else(|_| Err(Status::Panic.into()));
+        let mut state = self.0.state();
+        if let Err(error) = result {
+            state.close_reason.get_or_insert(error);
+        }
+        let is_closed = state.close_reason.is_some();
+        if std::mem::take(&mut state.is_poll_due) || is_closed || driver.left_frame.is_some() {
+            waker.wake();
+        }
+        // The task may have ended already, and then nobody would drop the driver.
+        if !is_closed {
+            state.idle_driver = Some(driver);
+        }
     }
 }
 
 impl ConnectionDriver {
-    /// Creates the driver. `input` holds any bytes that were read from `stream` after the end of
-    /// the handshake.
-    pub fn new(
-        core: Arc<ConnectionCore>,
-        stream: Box<dyn Duplex>,
-        input: BytesMut,
-    ) -> ConnectionDriver {
+    fn new(core: Arc<ConnectionCore>, stream: Box<dyn Duplex>) -> ConnectionDriver {
         let last_received = now();
         let timer = Box::pin(sleep_until(last_received + core.limits.ping_after));
         let retained_capacity =
@@ -73,7 +178,8 @@ impl ConnectionDriver {
         ConnectionDriver {
             core,
             stream,
-            input,
+            input: BytesMut::new(),
+            left_frame: None,
             input_turn: None,
             writing: Vec::new(),
             retained_capacity,
@@ -142,33 +248,39 @@ impl ConnectionDriver {
         self.core.handler.input_processed(&Connection(self.core.clone()), start.elapsed());
     }
 
-    /// Dispatches the complete frames in the buffer. Is pending while the handler makes them wait.
-    fn poll_dispatch(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn next_frame(&mut self) -> Result<Option<Frame>> {
+        if let Some(frame) = self.left_frame.take() {
+            return Ok(Some(frame));
+        }
+        let core = &self.core;
+        frame::decode(&mut self.input, |kind, id, method| cap(core, kind, id, method)).map_err(
+            |e| {
+                let party = &core.remote.hello.party;
+                Error::new(e.status(), format!("invalid frame from {party}: {}", e.message()))
+            },
+        )
+    }
+
+    /// Dispatches the complete frames in the buffer. Is pending while the handler makes them wait,
+    /// or if a borrower must leave a frame to the task.
+    fn poll_dispatch(&mut self, cx: &mut Context<'_>, runner: Runner) -> Poll<Result<()>> {
         loop {
             std::task::ready!(self.poll_input_turn(cx));
-            let (core, start) = (&self.core, now());
-            let frame =
-                frame::decode(&mut self.input, |kind, id, method| cap(core, kind, id, method))
-                    .map_err(|e| {
-                        Error::new(
-                            e.status(),
-                            format!(
-                                "invalid frame from {}: {}",
-                                core.remote.hello.party,
-                                e.message()
-                            ),
-                        )
-                    })?;
-            let Some(frame) = frame else { return Poll::Ready(Ok(())) };
-            dispatch_frame(core, frame)?;
+            let start = now();
+            let Some(frame) = self.next_frame()? else { return Poll::Ready(Ok(())) };
+            if runner == Runner::Borrower && frame.kind != EnvelopeKind::NetResponse {
+                self.left_frame = Some(frame);
+                return Poll::Pending;
+            }
+            dispatch_frame(&self.core, frame)?;
             self.record_input(start);
         }
     }
 
     /// Reads and dispatches frames until no input is available or [`READS_PER_POLL`] is reached.
     /// Pauses if handlers hold too many request bytes.
-    fn read(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        if self.poll_dispatch(cx)?.is_pending() {
+    fn read(&mut self, cx: &mut Context<'_>, runner: Runner) -> Result<()> {
+        if self.poll_dispatch(cx, runner)?.is_pending() {
             return Ok(());
         }
         // Clients get fewer reads per poll, so that they cannot delay traffic between members.
@@ -201,7 +313,7 @@ impl ConnectionDriver {
                         .iter()
                         .for_each(|breaker| breaker.record_received(self.last_received));
                     self.record_input(start);
-                    if self.poll_dispatch(cx)?.is_pending() {
+                    if self.poll_dispatch(cx, runner)?.is_pending() {
                         return Ok(());
                     }
                 }
@@ -243,12 +355,9 @@ impl ConnectionDriver {
     }
 
     fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        // Frames queued during this poll are written below, so queuing them need not wake this
-        // task.
-        self.core.state().driver = None;
         loop {
             self.poll_timer(cx)?;
-            self.read(cx)?;
+            self.read(cx, Runner::Task)?;
             // Write after reading, because reading often queues an immediate reply.
             let blocked = self.poll_write(cx)?.is_pending();
             if self.input.is_empty() && self.input.capacity() > self.retained_capacity {
@@ -263,13 +372,6 @@ impl ConnectionDriver {
                 state.driver = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-        }
-    }
-
-    /// Runs until the connection closes.
-    pub async fn run(mut self) {
-        if let Err(error) = std::future::poll_fn(|cx| self.poll_io(cx)).await {
-            self.core.state().close_reason.get_or_insert(error);
         }
     }
 }
@@ -411,7 +513,7 @@ async fn send_chunks(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result
         let (chunk, mut state) = (body.split_to(CHUNK_BYTES), core.state());
         let (kind, method) = (EnvelopeKind::NetResponsePart, Method(0));
         frame::encode_into(kind, id, method, &chunk, &mut state.out)?;
-        super::connection::wake(state.driver.as_ref());
+        state.wake_driver();
     }
     Ok(())
 }
@@ -451,7 +553,7 @@ fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
                         &frame::encode_error(&error),
                     );
                 } else {
-                    super::connection::wake(state.driver.as_ref());
+                    state.wake_driver();
                 }
             }
             Err(error) => core.send_control(

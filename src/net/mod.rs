@@ -29,6 +29,7 @@
 mod admin;
 mod breaker;
 mod budget;
+mod call;
 mod cert;
 mod connection;
 mod datagram;
@@ -50,6 +51,8 @@ mod tls;
 mod transport;
 mod trust;
 mod verifier;
+#[cfg(linux_api)]
+mod watched_socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -58,7 +61,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -73,9 +75,10 @@ pub use admin::AdminCommand;
 pub use breaker::BreakerSettings;
 use breaker::CircuitBreaker;
 use budget::MemoryBudget;
+pub use call::{Call, CallOptions};
 pub use connection::{
-    CallOptions, Connection, ConnectionHandler, ConnectionLimits, ConnectionSide, IncomingRequest,
-    InputTurn, RemoteIdentity, ResponseFuture,
+    Connection, ConnectionHandler, ConnectionLimits, ConnectionSide, IncomingRequest, InputTurn,
+    RemoteIdentity, ResponseFuture,
 };
 pub use datagram::{DATAGRAM_MAX, Datagrams, DropCounts, DropReason, UdpDatagrams};
 pub use frame::Method;
@@ -90,7 +93,7 @@ pub use seal::{DatagramSealer, ENVELOPE};
 pub use secret::Secret;
 pub use socket::TcpOptions;
 pub use tls::{Tls, TlsFiles, TlsOwner, certified_name};
-pub use transport::{Duplex, Tcp, Transport, TransportListener};
+pub use transport::{Duplex, InputWatch, Tcp, Transport, TransportListener};
 pub(crate) use trust::EXPIRY_WARNING_S;
 pub use trust::{CertificateUsage, ChainExpiry, ChainLink, check_external_chain};
 
@@ -380,7 +383,7 @@ impl NetCore {
 
     fn establish(
         self: &Arc<NetCore>,
-        stream: Box<dyn Duplex>,
+        (stream, input_watch): transport::WatchedStream,
         remote: RemoteIdentity,
         side: ConnectionSide,
         breaker: Option<Arc<CircuitBreaker>>,
@@ -410,7 +413,7 @@ impl NetCore {
         task::spawn_on(&self.runtime, async move {
             let _entry = entry;
             shared.handler.opened(&task_connection);
-            let driver = driver::ConnectionDriver::new(core, stream, BytesMut::new()).run();
+            let driver = driver::ConnectionTask::new(core, stream, input_watch).run();
             let Some(age) = age else { return driver.await };
             let mut driver = std::pin::pin!(driver);
             tokio::select! {
@@ -713,7 +716,7 @@ async fn start_handshake(
         match result {
             Ok(Ok((stream, remote))) => {
                 let party = remote.hello.party.clone();
-                shared.establish(stream, remote, ConnectionSide::Acceptor, None);
+                shared.establish((stream, None), remote, ConnectionSide::Acceptor, None);
                 if let Party::Node(node) = party {
                     shared.live_peers().iter().for_each(|peer| peer.retry_now(&node));
                 }

@@ -25,7 +25,7 @@ use crate::base::{Error, NodeId, Result, Status, task};
 use super::breaker::CircuitBreaker;
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError};
-use super::hello::ConnectionClass;
+use super::hello::{ConnectionClass, Party};
 use super::{NetCore, Tls, TransportSecurity, now};
 
 /// Grace period for in-flight requests on a connection that was replaced because of its age.
@@ -218,6 +218,15 @@ impl Peer {
         self.link(class).state.borrow().clone()
     }
 
+    /// Returns the connection for `class`, if it is open and its circuit breaker is closed.
+    pub fn healthy_connection(&self, class: ConnectionClass) -> Option<Connection> {
+        let link = self.link(class);
+        let LinkState::Up(connection) = &*link.state.borrow() else { return None };
+        let is_healthy =
+            connection.is_open() && !link.breaker.as_ref().is_some_and(|b| b.is_open());
+        is_healthy.then(|| connection.clone())
+    }
+
     /// Returns the error from the last connection attempt. Returns `None` if any connection is
     /// open, or if the first attempt has not finished.
     pub fn failure(&self) -> Option<Error> {
@@ -342,14 +351,27 @@ impl LinkTask {
         // the network recovers, an old attempt may still be waiting for its next retransmission,
         // whereas a new attempt connects at once.
         let limit = settings.connect_timeout;
-        let stream = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
+        let dial = async {
+            if matches!(shared.own_hello().party, Party::Client(_))
+                && link.class == ConnectionClass::Client
+            {
+                return shared.transport.dial_watched(&resolved).await;
+            }
+            Ok((shared.transport.dial(&resolved).await?, None))
+        };
+        let (stream, input_watch) = timeout(limit, dial).await.map_err(|_| {
             Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
         })??;
         let handshake = handshake::dial(shared, stream, address, target.node.as_ref(), link.class);
         let step_name = format!("the handshake with {address}");
         let (stream, remote) =
             self.slow_step(&step_name, settings.handshake_timeout, handshake).await??;
-        Ok(shared.establish(stream, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
+        Ok(shared.establish(
+            (stream, input_watch),
+            remote,
+            super::ConnectionSide::Dialler,
+            link.breaker.clone(),
+        ))
     }
 
     /// Runs a potentially slow connection step, such as a DNS lookup, under two timeouts. After the

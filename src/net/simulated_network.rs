@@ -12,18 +12,21 @@ use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Rng, Status};
+use crate::base::{Error, Result, Rng, Status, simulated_thread};
 
 use super::now;
-use super::transport::{Duplex, Transport, TransportFuture, TransportListener};
+use super::transport::{
+    Duplex, InputWatch, Transport, TransportFuture, TransportListener, WatchedStream,
+};
 
 /// Maximum in-flight bytes per direction of a connection. Writers block at this limit.
 const WINDOW: usize = 256 << 10;
@@ -65,6 +68,8 @@ struct Pipe {
     /// The connection was reset. Both sides see an error.
     broken: bool,
     reader: Option<Waker>,
+    /// The thread that waits in [`InputWatch::wait`].
+    borrower: Option<Waker>,
     writer: Option<Waker>,
 }
 
@@ -286,6 +291,13 @@ impl SimulatedHost {
 
 impl Transport for SimulatedHost {
     fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
+        Box::pin(async move { Ok(self.dial_watched(addresses).await?.0) })
+    }
+
+    fn dial_watched<'a>(
+        &'a self,
+        addresses: &'a [String],
+    ) -> TransportFuture<'a, Result<WatchedStream>> {
         let address = addresses[0].as_str();
         Box::pin(async move {
             let to = host_of(address);
@@ -308,6 +320,12 @@ impl Transport for SimulatedHost {
                 input,
                 output,
                 timer: None,
+                watch: Arc::new(SimulatedWatch {
+                    network: self.network.clone(),
+                    input,
+                    task: Mutex::default(),
+                    interruption: Notify::new(),
+                }),
             };
             let (near, far) = (
                 stream(inbound, outbound, &self.name, to),
@@ -323,7 +341,10 @@ impl Transport for SimulatedHost {
             };
             drop(state);
             match unaccepted {
-                None => Ok(Box::new(near) as Box<dyn Duplex>),
+                None => {
+                    let watch = Arc::downgrade(&near.watch) as Weak<dyn InputWatch>;
+                    Ok((Box::new(near) as Box<dyn Duplex>, Some(watch)))
+                }
                 Some(_) => Err(Error::new(
                     Status::Unavailable,
                     format!("cannot connect to {address}: connection refused"),
@@ -430,6 +451,58 @@ struct SimulatedStream {
     input: u64,
     output: u64,
     timer: Option<Pin<Box<Sleep>>>,
+    watch: Arc<SimulatedWatch>,
+}
+
+struct SimulatedWatch {
+    network: SimulatedNetwork,
+    input: u64,
+    /// The waker of the stream's task, while the input is diverted.
+    task: Mutex<Option<Waker>>,
+    interruption: Notify,
+}
+
+impl SimulatedWatch {
+    /// Returns when the next input arrives, if any is on its way.
+    fn poll_arrival(&self, cx: &mut Context<'_>) -> Poll<Instant> {
+        let mut state = self.network.state();
+        let Some(pipe) = state.pipes.get_mut(&self.input) else { return Poll::Ready(now()) };
+        pipe.borrower = Some(cx.waker().clone());
+        pipe.segments.front().map_or(Poll::Pending, |(due, _)| Poll::Ready(*due))
+    }
+}
+
+impl InputWatch for SimulatedWatch {
+    fn divert(&self) {
+        let reader = self.network.state().pipes.get_mut(&self.input).and_then(|p| p.reader.take());
+        if reader.is_some() {
+            *lock(&self.task) = reader;
+        }
+    }
+
+    fn restore(&self) {
+        lock(&self.task).take().into_iter().for_each(Waker::wake);
+    }
+
+    fn wait(&self, timeout: Duration) -> bool {
+        let mut has_input = false;
+        if simulated_thread::can_suspend() {
+            simulated_thread::wait(timeout, async {
+                let arrival =
+                    async { sleep_until(poll_fn(|cx| self.poll_arrival(cx)).await).await };
+                tokio::select! {
+                    biased;
+                    () = arrival => has_input = true,
+                    () = self.interruption.notified() => {}
+                }
+            });
+        }
+        has_input
+    }
+
+    fn interrupt(&self) {
+        self.interruption.notify_one();
+    }
 }
 
 impl Drop for SimulatedStream {
@@ -534,7 +607,7 @@ impl AsyncWrite for SimulatedStream {
         pipe.last = Some(due);
         pipe.segments.push_back((due, buf[..count].iter().copied().collect()));
         pipe.bytes += count;
-        pipe.reader.take().into_iter().for_each(Waker::wake);
+        pipe.reader.take().into_iter().chain(pipe.borrower.take()).for_each(Waker::wake);
         Poll::Ready(Ok(count))
     }
 

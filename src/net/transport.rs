@@ -4,6 +4,7 @@ use std::future::Future;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -27,6 +28,22 @@ pub type TransportFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex for T {}
 
+/// Lets another thread wait for a stream's input in place of the stream's task, which saves a
+/// wake-up. The methods may be called in any order, and from any thread.
+pub trait InputWatch: Send + Sync {
+    /// Keeps input from waking the task.
+    fn divert(&self);
+    /// Undoes [`InputWatch::divert`]. Input that is still unread wakes the task.
+    fn restore(&self);
+    /// Blocks for at most `timeout`, and returns whether the stream has input.
+    fn wait(&self, timeout: Duration) -> bool;
+    /// Ends the current or the next [`InputWatch::wait`].
+    fn interrupt(&self);
+}
+
+/// A stream, with a watch if any thread may read and write it. The stream owns the watch.
+pub type WatchedStream = (Box<dyn Duplex>, Option<Weak<dyn InputWatch>>);
+
 /// Creates outgoing connections and listeners. To keep simulations deterministic, implementations
 /// must not use their own threads, random numbers or clocks.
 pub trait Transport: Send + Sync + 'static {
@@ -37,6 +54,13 @@ pub trait Transport: Send + Sync + 'static {
     /// Connects to one of the addresses returned by [`Transport::resolve`]. The caller enforces the
     /// timeout. Dropping the future cancels the attempt.
     fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>>;
+    /// Like [`Transport::dial`], for a stream that callers' threads use too, if that is possible.
+    fn dial_watched<'a>(
+        &'a self,
+        addresses: &'a [String],
+    ) -> TransportFuture<'a, Result<WatchedStream>> {
+        Box::pin(async move { Ok((self.dial(addresses).await?, None)) })
+    }
     /// Listens on `address`.
     fn listen<'a>(
         &'a self,
@@ -82,11 +106,11 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>> {
 }
 
 impl Tcp {
-    async fn connect(&self, addresses: &[String]) -> Result<TcpConnection> {
+    async fn connect(&self, addresses: &[String]) -> Result<TcpStream> {
         let no_address = || Error::new(Status::Unavailable, "the DNS lookup returned no address");
         let stream = connect_any(addresses.iter().filter_map(|at| at.parse().ok()).collect()).await;
         let stream = stream.map_err(|last| last.unwrap_or_else(no_address))?;
-        socket::prepare(stream, &self.0).map(TcpConnection::new)
+        socket::prepare(stream, &self.0)
     }
 }
 
@@ -124,7 +148,20 @@ impl Transport for Tcp {
     }
 
     fn dial<'a>(&'a self, addresses: &'a [String]) -> TransportFuture<'a, Result<Box<dyn Duplex>>> {
-        Box::pin(async move { Ok(Box::new(self.connect(addresses).await?) as Box<dyn Duplex>) })
+        Box::pin(async move {
+            Ok(Box::new(TcpConnection::new(self.connect(addresses).await?)) as Box<dyn Duplex>)
+        })
+    }
+
+    #[cfg(linux_api)]
+    fn dial_watched<'a>(
+        &'a self,
+        addresses: &'a [String],
+    ) -> TransportFuture<'a, Result<WatchedStream>> {
+        Box::pin(async move {
+            super::watched_socket::watch(self.connect(addresses).await?)
+                .map_err(|e| Error::io("cannot configure a connection", &e))
+        })
     }
 
     fn listen<'a>(

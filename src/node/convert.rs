@@ -80,6 +80,10 @@ impl TokenSlot {
         self.filled.notify_one();
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.result).is_none()
+    }
+
     /// Waits for the result. Returns `None` on timeout or interruption.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> Option<Result<Token>> {
         let deadline = Deadline::after(timeout.unwrap_or(Duration::MAX));

@@ -16,6 +16,7 @@ use once_cell::sync::OnceCell;
 use super::event::Event;
 use super::eventfd::EventFd;
 use super::queue::CallbackQueue;
+use crate::base::response_reader::ResponseReader;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
 use crate::base::{Error, Result, Status, process};
@@ -131,6 +132,8 @@ struct CallbackDispatcher {
     /// The descriptor that the host polls. It is readable while the queue is not empty, and exists
     /// only with [`DeliveryMode::Fd`].
     fd: Option<EventFd>,
+    /// Set on a client. The delivery thread then reads responses while it has nothing to deliver.
+    reader: OnceCell<Arc<dyn ResponseReader>>,
 }
 
 pub(super) struct HostDelivery {
@@ -145,13 +148,23 @@ impl HostDelivery {
             DeliveryMode::Thread => None,
             DeliveryMode::Fd => Some(EventFd::new()?),
         };
-        let shared =
-            CallbackDispatcher { queue: CallbackQueue::new(), subscriptions: Mutex::default(), fd };
+        let shared = CallbackDispatcher {
+            queue: CallbackQueue::new(),
+            subscriptions: Mutex::default(),
+            fd,
+            reader: OnceCell::new(),
+        };
         Ok(HostDelivery {
             shared: Arc::new(shared),
             thread: OnceCell::new(),
             next_id: AtomicU64::new(1),
         })
+    }
+
+    pub(super) fn read_responses_with(&self, reader: Arc<dyn ResponseReader>) {
+        if !self.is_polled() {
+            drop(self.shared.reader.set(reader));
+        }
     }
 
     /// Starts the delivery thread, if this mode uses one. Must be called before queueing anything
@@ -259,6 +272,8 @@ impl CallbackDispatcher {
         // Every accepted request must complete exactly once, even after the queue has closed.
         if let Err(item @ QueuedCallback::Completion(_)) = pushed {
             self.run_one(item);
+        } else if let Some(reader) = self.reader.get() {
+            reader.interrupt();
         }
     }
 
@@ -269,6 +284,10 @@ impl CallbackDispatcher {
     fn run(&self) {
         while let Some(item) = self.queue.wait() {
             self.run_one(item);
+            if let Some(reader) = self.reader.get().filter(|_| self.queue.is_empty()) {
+                // A panic in a completion must not end this thread.
+                drop(catch_unwind(AssertUnwindSafe(|| reader.read(&mut || self.queue.is_empty()))));
+            }
         }
     }
 

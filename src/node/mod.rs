@@ -390,6 +390,7 @@ impl Node {
         let wake = Arc::new(WakeSignal::default());
         let sink = Arc::new(NodeEventSink::new(wake.clone()));
         let (engine, id) = open_engine(&mut env, sink.clone())?;
+        engine.response_reader().into_iter().for_each(|r| delivery.read_responses_with(r.clone()));
         // Bind before the session opens, so that a failure leaves nothing in the ledger.
         #[cfg(feature = "cluster")]
         let server_links = ServerLinks::open(config, &engine)?;

@@ -10,6 +10,8 @@ use super::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 struct CallbackQueueState<T> {
     items: VecDeque<T>,
     closed: bool,
+    /// Whether a thread is in [`CallbackQueue::wait`]. A notification costs a system call.
+    has_waiter: bool,
 }
 
 pub(super) struct CallbackQueue<T> {
@@ -20,7 +22,11 @@ pub(super) struct CallbackQueue<T> {
 impl<T> CallbackQueue<T> {
     pub(super) fn new() -> CallbackQueue<T> {
         CallbackQueue {
-            state: Mutex::new(CallbackQueueState { items: VecDeque::new(), closed: false }),
+            state: Mutex::new(CallbackQueueState {
+                items: VecDeque::new(),
+                closed: false,
+                has_waiter: false,
+            }),
             filled: Condvar::new(),
         }
     }
@@ -41,9 +47,16 @@ impl<T> CallbackQueue<T> {
         state.items.push_back(item);
         if state.items.len() == 1 {
             raise();
+        }
+        if std::mem::take(&mut state.has_waiter) {
+            drop(state);
             self.filled.notify_one();
         }
         Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().items.is_empty()
     }
 
     /// Dequeues the first item, if any. If the queue is then empty, calls `lower` under the lock,
@@ -68,6 +81,7 @@ impl<T> CallbackQueue<T> {
             if state.closed {
                 return None;
             }
+            state.has_waiter = true;
             state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::link::{ScriptedListener, link_options, member_net};
-use crate::base::{FeatureLevel, Result, SeededRng, SessionId, Status};
+use crate::base::{FeatureLevel, Result, SeededRng, SessionId, Status, task};
 use crate::client::dispatch::{PendingOperation, RequestDispatcher, now};
 use crate::client::link::{new_dispatcher, open_net};
 use crate::client::wire::{
@@ -74,23 +74,27 @@ impl Rig {
         options.timeout = TIMEOUT;
         let client = new_dispatcher(&options, Arc::new(ScriptedListener::default()));
         drop(client.net.set(open_net(options, &client).unwrap()));
+        drop(task::spawn(client.clone().hand_over_overdue()));
         let rig = Rig { network, members, client, _nets: nets };
         rig.renew().await.unwrap();
         rig.members.attempts.lock().unwrap().clear();
         rig
     }
 
-    async fn renew(&self) -> Result<Outcome> {
+    fn send(&self, op: Op) -> oneshot::Receiver<Result<Outcome>> {
         let (sender, receiver) = oneshot::channel();
         let pending = PendingOperation {
-            request: Request { session: SessionId(7), seq: 0, op: Op::RenewSession },
+            request: Request { session: SessionId(7), seq: 0, op },
             deadline: now() + TIMEOUT,
             done: Box::new(move |_, result| drop(sender.send(result))),
             attempts: 0,
         };
-        self.client.queue().in_flight += 1;
-        self.client.clone().send_batch(vec![pending]).await;
-        receiver.await.unwrap()
+        self.client.start_batch(self.client.queue(), vec![pending], None);
+        receiver
+    }
+
+    async fn renew(&self) -> Result<Outcome> {
+        self.send(Op::RenewSession).await.unwrap()
     }
 }
 
@@ -131,4 +135,38 @@ async fn retries_have_jitter() {
     let attempts = rig.members.attempts.lock().unwrap();
     let intervals: BTreeSet<_> = attempts.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(intervals.len() >= 8, "{intervals:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_borrower_delays_no_renewal() {
+    let commit_time = Duration::from_millis(20);
+    let rig = Rig::start(commit_time).await;
+    let _operation = rig.send(Op::Tick);
+    let loan = rig.client.lend_input().unwrap();
+    loan.input.divert();
+    let start = now();
+    rig.renew().await.unwrap();
+    assert!(start.elapsed() < commit_time * 3 / 2, "{:?}", start.elapsed());
+    drop(loan);
+    let (_renewal, _operation) = (rig.send(Op::RenewSession), rig.send(Op::Tick));
+    assert!(rig.client.lend_input().is_none(), "a borrower could hold up the renewal's response");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_borrower_delays_an_operation_only_until_it_is_overdue() {
+    let rig = Rig::start(Duration::ZERO).await;
+    let (operation, start) = (rig.send(Op::Tick), now());
+    let loan = rig.client.lend_input().unwrap();
+    loan.input.divert();
+    operation.await.unwrap().unwrap();
+    assert!((100..110).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
+    assert_eq!(rig.members.attempts.lock().unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn closing_ends_a_first_attempt() {
+    let rig = Rig::start(Duration::from_secs(1)).await;
+    let mut operation = rig.send(Op::Tick);
+    rig.client.close(&Status::Closed.into());
+    assert_eq!(operation.try_recv().unwrap_err(), oneshot::error::TryRecvError::Closed);
 }

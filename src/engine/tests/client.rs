@@ -330,3 +330,22 @@ fn lists_that_span_several_pages_are_complete() {
     assert_eq!(client.engine.locks(b"", None, usize::MAX).unwrap().len(), 12 * 256);
     assert_eq!(client.engine.locks(b"", None, 1_000).unwrap().len(), 1_000);
 }
+
+#[cfg(linux_api)]
+#[test]
+fn waiting_thread_completes_its_own_request() {
+    let cluster = RaftTestCluster::new(1);
+    let _member = cluster.open(0).unwrap();
+    let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
+    // The link's thread may be quicker at times.
+    wait_until("a completion on the caller's thread", || {
+        let (sender, receiver) = mpsc::channel();
+        let op = Op::Release { key: key("k"), token: Token(9) };
+        let done = move |result| sender.send((std::thread::current().id(), result)).unwrap();
+        client.engine.submit(&Request { session: client.session, seq: 0, op }, Box::new(done));
+        client.engine.response_reader().unwrap().read(&mut || true);
+        let (thread, result) = receiver.recv_timeout(*LIMIT).unwrap();
+        assert_eq!(result.unwrap(), Outcome::NotHolder { current: Token(0) });
+        thread == std::thread::current().id()
+    });
+}

@@ -179,7 +179,7 @@ impl Session {
             (self.context.now(), self.state.next_request_id.fetch_add(1, SeqCst));
         let op = Op::Acquire { key: key.clone(), spec, wait_ms: None, req: ledger_id };
         let open = self.state.begin_request(ledger_id);
-        let response = self.context.engine.execute_op(session, op);
+        let response = self.context.engine.execute_for_host(session, op);
         if response.is_err() {
             self.state.start_audits();
         }
@@ -342,6 +342,9 @@ impl Session {
         let sender_slot = slot.clone();
         let done = Box::new(move |result| sender_slot.set(result));
         let ledger_id = self.request_for_host(keys.clone(), options, timeout, done)?;
+        if let Some(reader) = self.context.engine.response_reader() {
+            reader.read(&mut || slot.is_empty());
+        }
         let result = match slot.wait(self.local_timeout(timeout)) {
             Some(result) => result,
             None if self.cancel(ledger_id) => Err(Status::Timeout.into()),

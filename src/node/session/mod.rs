@@ -38,7 +38,7 @@ use super::delivery::{check_may_block, in_callback};
 use super::options::{Holder, LockOptions, ttl_ms};
 use super::wake::Deadline;
 use crate::base::clock::NS_PER_MS;
-use crate::base::interrupt::{self, receive, receive_within};
+use crate::base::interrupt::{self, receive_within};
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome};
 
@@ -225,7 +225,7 @@ impl Session {
         let (sender, receiver) = mpsc::sync_channel(1);
         let done = Box::new(move |result| _ = sender.send(result));
         self.state.release_with_retry(session, key.clone(), token, done);
-        self.finish_release(&key, token, receive(&receiver).and_then(|result| result))
+        self.finish_release(&key, token, self.context.engine.receive(&receiver).flatten())
     }
 
     /// Returns true if the release needs no request: either it undoes a nested acquisition, or the

@@ -121,6 +121,7 @@ fn readable_iff_items_are_queued<const MUTANT: u8>() {
         model.take();
         producers.into_iter().for_each(|t| t.join().unwrap());
         let has_queued = model.runs.iter().any(|runs| runs.load(SeqCst) == 0);
+        assert_eq!(model.queue.is_empty(), !has_queued);
         assert_eq!(
             model.readable.load(SeqCst) == 1,
             has_queued,

@@ -9,6 +9,7 @@ mod hangs;
 mod in_sync;
 mod maintenance;
 mod outages;
+mod releases;
 mod status;
 mod upgrades;
 mod verdicts;
