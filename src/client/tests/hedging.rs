@@ -165,7 +165,7 @@ async fn stopped_borrower_delays_an_operation_only_until_it_is_overdue() {
 
 #[tokio::test(start_paused = true)]
 async fn closing_ends_a_first_attempt() {
-    let rig = Rig::start(Duration::from_secs(1)).await;
+    let rig = Rig::start(Duration::from_millis(20)).await;
     let mut operation = rig.send(Op::Tick);
     rig.client.close(&Status::Closed.into());
     assert_eq!(operation.try_recv().unwrap_err(), oneshot::error::TryRecvError::Closed);

@@ -172,7 +172,7 @@ async fn release_is_held_only_while_nothing_waits_for_it() {
         let leader = rig.leader().await;
         let core = rig.core(leader);
         let session = rig.open_session(leader, 60_000).await;
-        let other = rig.open_session(leader, 60_000).await;
+        let other = rig.open_session(leader, 90_000).await;
         let token = rig.acquire(leader, session, "k").await.unwrap();
         rig.net.slow_down(Duration::from_millis(5));
         if matches!(case, Waiter | UnappliedWaiter) {
