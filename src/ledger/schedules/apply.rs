@@ -457,7 +457,9 @@ impl OrchestratorState {
     pub(super) fn detach(&mut self, run: u64) {
         let Some(r) = self.runs.get_mut(&run) else { return };
         let Some((worker, token)) = r.assignment() else { return };
+        self.run_index.remove(r);
         r.token = None;
+        self.run_index.insert(r);
         self.assignments.remove(&(worker, token));
         let (until, definition) = (r.until, r.definition.clone());
         self.leases.remove(&(until, run));
@@ -533,6 +535,7 @@ impl OrchestratorState {
         let Some(token) = self.runs.get(&run).map(|r| r.token) else { return };
         self.detach(run);
         let Some(r) = self.runs.remove(&run) else { return };
+        self.run_index.remove(&r);
         self.backlog.runs.remove(&run);
         if let Some(stopping) = self.stopping.get_mut(&r.schedule) {
             stopping.remove(&run);
@@ -649,6 +652,7 @@ impl OrchestratorState {
             client: None,
         };
         self.definition_bytes += run.definition_bytes();
+        self.run_index.insert(&run);
         self.runs.insert(id, run);
         Some(id)
     }

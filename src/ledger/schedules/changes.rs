@@ -100,7 +100,7 @@ pub struct ScheduleSummary {
     /// The ID of each target's latest run.
     #[n(6)]
     pub last_runs: BTreeMap<String, u64>,
-    /// The active runs, ordered by ID.
+    /// The active runs, ordered by ID, except for waiting runs that cannot be next.
     #[n(7)]
     pub runs: Vec<RunSummary>,
     #[n(8)]
@@ -148,7 +148,8 @@ impl OrchestratorState {
     pub fn changes_after(&self, cursor: ChangeCursor, clock_ms: u64) -> ScheduleChanges {
         let removed = self.removed_after(cursor.version);
         let cursor = if removed.is_some() { cursor } else { ChangeCursor::default() };
-        let schedules = take_page(self.changed_since(cursor.schedules).map(|e| self.summary(e)));
+        let summary = |entry| self.summary(entry, clock_ms);
+        let schedules = take_page(self.changed_since(cursor.schedules).map(summary));
         let unread = self.changed_since(cursor.schedules).nth(schedules.len());
         let mut changed =
             Vec::from_iter(self.workers.values().filter(|w| w.changed > cursor.workers));
@@ -186,9 +187,31 @@ impl OrchestratorState {
         (removed.len() < TOMBSTONES_MAX && version <= self.version).then_some(removed)
     }
 
-    fn summary(&self, entry: &ScheduleEntry) -> ScheduleSummary {
+    /// Returns the runs that a plan depends on, ordered by ID. The driver starts the runs of a
+    /// queue in order, and passes over only those that are delayed. It therefore never gets beyond
+    /// as many undelayed runs as may be assigned at once.
+    fn runs_to_plan<'a>(&'a self, entry: &'a ScheduleEntry, clock_ms: u64) -> Vec<&'a Run> {
+        let mut runs = Vec::from_iter(self.assigned_in(entry));
+        for queue in self.run_index.queues(&entry.definition.id) {
+            let mut startable = 0;
+            for run in queue.iter().filter_map(|id| self.runs.get(id)) {
+                // A cancelled run may be left over from a removed schedule.
+                if run.state == RunState::Due || entry.active.contains(&run.id) {
+                    runs.push(run);
+                }
+                startable += u32::from(run.state == RunState::Due && run.until <= clock_ms);
+                if startable >= Self::max_active_runs(&entry.definition) {
+                    break;
+                }
+            }
+        }
+        runs.sort_unstable_by_key(|run| run.id);
+        runs
+    }
+
+    fn summary(&self, entry: &ScheduleEntry, clock_ms: u64) -> ScheduleSummary {
         let mut tried_max = TRIED_WORKERS_MAX;
-        let runs = self.runs_in(entry).map(|run| {
+        let runs = self.runs_to_plan(entry, clock_ms).into_iter().map(|run| {
             let summary = RunSummary::of(run, tried_max.max(1));
             tried_max = tried_max.saturating_sub(summary.tried_workers.len());
             summary

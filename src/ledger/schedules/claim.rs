@@ -156,8 +156,7 @@ impl OrchestratorState {
         if let Some(rejection) = self.check_parallelism(entry, nodes) {
             return rejection;
         }
-        let others = self.runs_in(entry);
-        let running = others.filter(|o| o.id != run && o.target == r.target && o.is_assigned());
+        let running = self.assigned_in(entry).filter(|other| other.target == r.target);
         if let Some(other) = blocking_run(running, Self::max_active_runs(&r.definition)) {
             return OrchOutcome::Busy { run: Some(other), due: true };
         }
@@ -217,7 +216,7 @@ impl OrchestratorState {
             let eligible = eligible_nodes() as u32;
             limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
         }
-        let running = self.runs_in(entry).filter(|r| r.is_assigned());
+        let running = self.assigned_in(entry);
         blocking_run(running, limit).map(|run| OrchOutcome::Busy { run: Some(run), due: true })
     }
 
@@ -319,7 +318,9 @@ impl OrchestratorState {
         cx.common.decide(Decision::Attempt { run, of, worker, token });
         let lease_ms = r.definition.lease_ms;
         r.attempt += 1;
+        self.run_index.remove(r);
         (r.token, r.worker, r.state) = (Some(token), Some(worker), RunState::Running);
+        self.run_index.insert(r);
         r.node = zero_as_none::from_raw(w.name.clone());
         (r.client, r.is_accepted) = (w.client, false);
         self.assignments.insert((worker, token), run);
@@ -468,9 +469,11 @@ impl OrchestratorState {
         };
         self.definition_bytes += params_bytes;
         if let Some(r) = self.runs.get_mut(&run) {
+            self.run_index.remove(r);
             r.key = zero_as_none::from_raw(key.clone());
             (r.manual, r.force, r.params) = (true, *force, params.clone());
             r.reason = "triggered manually".to_owned();
+            self.run_index.insert(r);
         }
         self.touch(schedule);
         OrchOutcome::Triggered { run, existed: false }
@@ -483,11 +486,11 @@ impl OrchestratorState {
         target: &str,
         key: &str,
     ) -> Option<u64> {
-        let key = Some(zero_as_none::from_raw(key)?);
-        let mut active = self.runs_in(entry);
-        let active = active.find(|r| r.key.as_deref() == key && r.target == target);
-        let mut history = entry.history.iter().rev();
-        let finished = history.find(|h| h.key.as_deref() == key && h.target == target);
-        active.map(|r| r.id).or(finished.and_then(|h| h.run))
+        let key = zero_as_none::from_raw(key)?;
+        let mut keyed = self.run_index.with_key(&entry.definition.id, target, key);
+        keyed.find(|run| entry.active.contains(run)).or_else(|| {
+            let mut history = entry.history.iter().rev();
+            history.find(|h| h.key.as_deref() == Some(key) && h.target == target)?.run
+        })
     }
 }

@@ -15,6 +15,7 @@ use std::fmt::Debug;
 use crate::base::{CollectTree, SessionId};
 
 use super::listing::count_names;
+use super::run_index::RunIndex;
 use super::schedule::RunScope;
 use super::state::{
     ACTIVE_MAX, ATTEMPTS_MAX, BUDGET_NAMES_MAX, HISTORY_MAX, HistoryRecord, OrchestratorState, Run,
@@ -68,6 +69,13 @@ impl OrchestratorState {
         self.check_early_ticks();
         self.check_backlog();
         self.check_table_sizes();
+        self.check_run_index();
+    }
+
+    fn check_run_index(&self) {
+        let mut implied = RunIndex::default();
+        self.runs.values().for_each(|run| implied.insert(run));
+        assert_eq!(self.run_index, implied, "violated: `run_index` agrees with the rows");
     }
 
     /// Returns whether a build with debug assertions checks this state after every change. A

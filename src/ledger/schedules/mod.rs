@@ -59,6 +59,7 @@ mod op;
 mod query;
 mod quotas;
 mod recovery;
+mod run_index;
 mod schedule;
 mod snapshot;
 mod state;

@@ -211,6 +211,7 @@ impl OrchestratorState {
                         }
                     }
                     self.definition_bytes += run.definition_bytes();
+                    self.run_index.insert(&run);
                     self.runs.insert(run.id, run);
                 }
             }

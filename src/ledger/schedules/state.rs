@@ -12,6 +12,7 @@ use crate::base::{SessionId, Token};
 use super::super::acl::{Caller, ClientKind};
 use super::listing::TargetListing;
 use super::op::{AttemptOutcome, SkipReason};
+use super::run_index::RunIndex;
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule, Task};
 use super::sweep::Backlog;
 use super::targets::TargetRecord;
@@ -594,6 +595,8 @@ pub struct OrchestratorState {
     pub(super) leases: BTreeSet<(u64, u64)>,
     /// The run of each attempt, by worker and token. Derived from `runs`.
     pub(super) assignments: BTreeMap<(SessionId, Token), u64>,
+    /// Derived from `runs`.
+    pub(super) run_index: RunIndex,
     /// The worker and the schedule of each unanswered request for targets. Derived from
     /// `schedules`.
     pub(super) listing_requests: BTreeSet<(SessionId, String)>,
@@ -699,6 +702,14 @@ impl OrchestratorState {
     /// Returns the active runs of a schedule, ordered by ID.
     pub(super) fn runs_in<'a>(&'a self, entry: &'a ScheduleEntry) -> impl Iterator<Item = &'a Run> {
         entry.active.iter().filter_map(|id| self.runs.get(id))
+    }
+
+    /// Returns the assigned runs of a schedule, ordered by ID.
+    pub(super) fn assigned_in<'a>(
+        &'a self,
+        entry: &'a ScheduleEntry,
+    ) -> impl Iterator<Item = &'a Run> {
+        self.run_index.assigned(&entry.definition.id).filter_map(|id| self.runs.get(&id))
     }
 
     /// Mixes an event into the history digest.

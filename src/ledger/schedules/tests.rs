@@ -192,6 +192,46 @@ fn no_tick_starts_before_a_reset_has_reached_its_schedule() {
     assert!(matches!(fixture.execute(SessionId(0), claim), OrchOutcome::Claimed { .. }));
 }
 
+#[test]
+fn driver_reads_only_the_runs_that_can_be_next() {
+    let mut fixture = Fixture::new();
+    let (worker, _) = fixture.join("w", false, spec());
+    fixture.define(Schedule { overlap: OverlapPolicy::Allow(2), ..schedule("s") });
+    for number in 1..=50 {
+        let op = OrchOp::Trigger {
+            schedule: "s".into(),
+            target: String::new(),
+            key: format!("key{number}"),
+            tick_ms: None,
+            force: number == 40,
+            params: None,
+            now_ms: NOW_MS,
+        };
+        fixture.apply(op.clone());
+        let repeated = fixture.execute(SessionId(0), op);
+        assert_eq!(repeated, OrchOutcome::Triggered { run: number, existed: true });
+    }
+    let mut assign = |run| {
+        let op = OrchOp::Assign { run, revision: 1, worker, now_ms: NOW_MS, window: OPEN };
+        let OrchOutcome::Claimed { token, .. } = fixture.execute(SessionId(0), op) else {
+            panic!()
+        };
+        token
+    };
+    let (token, _) = (assign(1), assign(30));
+    let end = AttemptOutcome::Postponed { retry_ms: 10_000 };
+    let postpone = OrchOp::Finish { run: 1, token, end, message: String::new(), now_ms: NOW_MS };
+    assert_eq!(fixture.execute(worker, postpone), OrchOutcome::Done);
+    let clock_ms = fixture.ledger.clock_ms();
+    let read = |state: &OrchestratorState| state.changes_after(ChangeCursor::default(), clock_ms);
+    let changes = fixture.ledger.with_orchestrator(read);
+    // Run 1 is delayed, run 30 is assigned, and only run 40 may start outside a window.
+    assert_eq!(
+        Vec::from_iter(changes.schedules[0].runs.iter().map(|run| run.id)),
+        [1, 2, 3, 30, 40]
+    );
+}
+
 /// Returns a copy of a state in which run 1 has finished, run 2 is assigned and run 3 is waiting.
 fn state_with_runs() -> OrchestratorState {
     let mut fixture = Fixture::new();
@@ -226,6 +266,7 @@ fn check_names_the_violated_invariant() {
         (|s| s.finished.clear(), "`finished`"),
         (|s| s.changes.clear(), "`changes`"),
         (|s| s.nodes.clear(), "`nodes`"),
+        (|s| run(s, 3).force ^= true, "`run_index`"),
         (|s| _ = s.stopping.insert("s".into(), [2].into()), "`stopping`"),
         (|s| _ = s.listing_requests.insert((SessionId(1), "s".into())), "`listing_requests`"),
         (|s| s.definition_bytes += 1, "`definition_bytes`"),
