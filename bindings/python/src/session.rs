@@ -1,29 +1,21 @@
 //! Sessions, on which `tenure.Node` and `tenure.Session` are built.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use tenure::base::{Error, Key, Result, Status, Token};
+use tenure::base::{Key, Result, Status, Token};
 use tenure::node::{self, LockMode, LockOptions};
 use tenure::plug::LockService;
 
 use crate::args;
 use crate::claim::{UnclaimedGrants, assign_tokens};
-use crate::errors::{gets_signals, guard, raise};
+use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
 use crate::grant_table::GrantTable;
 use crate::inbox::OperationOutcome;
 use crate::loop_inbox::{LoopInbox, recipient};
-
-/// Interval at which a waiting call checks for signals, such as Ctrl-C.
-pub const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum duration of one wait on a thread that does not run signal handlers.
-pub const MAX_WAIT_SLICE: Duration = Duration::from_secs(3600);
-/// Minimum duration of one wait. It prevents busy-waiting when the caller's timeout has elapsed but
-/// the response is still in flight.
-const MIN_WAIT_SLICE: Duration = Duration::from_millis(1);
 
 /// A session of a node.
 #[pyclass(frozen, module = "tenure._core")]
@@ -63,80 +55,35 @@ impl Session {
         }
     }
 
-    fn submit(
-        &self,
-        py: Python<'_>,
-        keys: &[Key],
-        options: &LockOptions,
-        timeout: Option<Duration>,
-        done: TokenCallback,
-    ) -> PyResult<node::AcquireId> {
-        let names: Vec<&[u8]> = keys.iter().map(Key::as_bytes).collect();
-        self.call(py, |s| s.submit_acquire_all(&names, options, timeout, done))
-    }
-
-    /// Requests locks and waits for them, checking periodically for signals. If a signal handler
-    /// raises, the request is cancelled and any locks granted in the meantime are released.
+    /// Waits for locks, and returns the first token. If a signal handler raises, the request is
+    /// cancelled and any locks granted in the meantime are released.
     pub fn wait(
         &self,
         py: Python<'_>,
         keys: Vec<Key>,
         options: &LockOptions,
         timeout: Option<Duration>,
-        submitted: impl FnOnce(node::AcquireId),
+        submitted: impl Fn(node::AcquireId) + Send,
     ) -> PyResult<u64> {
-        if timeout == Some(Duration::ZERO) {
-            self.ready(py)?;
-        }
         let session = self.inner.get(py)?;
-        let slot = Arc::new(GrantSlot::default());
-        let (set, owner, names) = (slot.clone(), session.clone(), keys.clone());
-        let done: TokenCallback = Box::new(move |result| {
-            set.set(result.map(|first| UnclaimedGrants { session: owner, keys: names, first }));
-        });
-        let started = Instant::now();
-        let op = self.submit(py, &keys, options, timeout, done)?;
-        submitted(op);
-        let timeout = session.local_timeout(timeout);
-        let mut max_slice = SIGNAL_CHECK_INTERVAL;
-        loop {
-            let slice = timeout.map_or(max_slice, |t| {
-                t.saturating_sub(started.elapsed()).clamp(MIN_WAIT_SLICE, max_slice)
-            });
-            let result = py.detach(|| slot.wait(slice));
-            // Check signals before claiming the result. If Ctrl-C interrupts the caller, dropping
-            // the unclaimed result releases the locks.
-            let checked = py.check_signals().and_then(|()| {
-                if result.is_none() && !gets_signals(py)? {
-                    max_slice = MAX_WAIT_SLICE;
+        let acquire = move || {
+            let names: Vec<&[u8]> = keys.iter().map(Key::as_bytes).collect();
+            match session.acquire_cancellable(&names, options, timeout, &submitted) {
+                Ok(tokens) => {
+                    let first = *tokens.first().ok_or(Status::Internal)?;
+                    Ok(UnclaimedGrants { session: session.clone(), keys, first })
                 }
-                Ok(())
-            });
-            if let Err(signal) = checked {
-                session.cancel(op);
-                slot.abandon();
-                return Err(signal);
+                // The callers of `acquire` expect a timeout even if they did not wait.
+                Err(error) if matches!(error.status(), Status::Busy | Status::LockDelay) => {
+                    Err(session.timeout_error(&keys, true))
+                }
+                Err(error) => Err(error),
             }
-            if let Some(result) = result {
-                let result = result.map(|granted| granted.take().0);
-                return result.map_err(|e| self.not_acquired(py, &keys, e));
-            }
-            if timeout.is_some_and(|t| started.elapsed() >= t) && session.cancel(op) {
-                slot.abandon();
-                return Err(self.not_acquired(py, &keys, Status::Timeout.into()));
-            }
-        }
-    }
-
-    /// Builds the exception for a failed acquisition. A busy lock is reported as a timeout even if
-    /// the caller did not wait, because that is what callers of `acquire` expect.
-    fn not_acquired(&self, py: Python<'_>, keys: &[Key], error: Error) -> PyErr {
-        match error.status() {
-            Status::Busy | Status::LockDelay | Status::Timeout => {
-                raise(py, &py.detach(|| self.inner.timeout_error(keys, true)))
-            }
-            _ => raise(py, &error),
-        }
+        };
+        let granted = guard(py, |reason| self.node.poison(reason), || py.detach(acquire))?;
+        // If Ctrl-C has just arrived, dropping the unclaimed locks releases them.
+        py.check_signals()?;
+        Ok(granted.take().0)
     }
 
     /// Acquires a lock if it is available, and returns its token.
@@ -173,8 +120,6 @@ impl Session {
         }
     }
 }
-
-type TokenCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
 #[pymethods]
 impl Session {
@@ -490,47 +435,4 @@ pub fn holder_fields(py: Python<'_>, h: node::Holder) -> HolderFields<'_> {
         metadata,
         h.waiters,
     )
-}
-
-/// Passes the result of an acquisition to the waiting caller.
-#[derive(Default)]
-struct GrantSlot {
-    state: Mutex<GrantSlotState>,
-    filled: Condvar,
-}
-
-#[derive(Default)]
-struct GrantSlotState {
-    result: Option<Result<UnclaimedGrants>>,
-    abandoned: bool,
-}
-
-impl GrantSlot {
-    fn set(&self, result: Result<UnclaimedGrants>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if !state.abandoned {
-            state.result = Some(result);
-            self.filled.notify_one();
-        }
-    }
-
-    /// Waits for the result. Returns `None` on a timeout.
-    fn wait(&self, timeout: Duration) -> Option<Result<UnclaimedGrants>> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let empty = |s: &mut GrantSlotState| s.result.is_none();
-        let (mut state, _) = self
-            .filled
-            .wait_timeout_while(state, timeout, empty)
-            .unwrap_or_else(PoisonError::into_inner);
-        state.result.take()
-    }
-
-    /// Abandons the wait. Locks that were granted, or are granted later, are released.
-    fn abandon(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.abandoned = true;
-        let result = state.result.take();
-        drop(state);
-        drop(result);
-    }
 }

@@ -11,8 +11,12 @@ use tenure::replication::GroupChange;
 use crate::errors::gets_signals;
 use crate::fork_safe::NodeBound;
 use crate::inbox::{self, InboxItem};
-use crate::session::{MAX_WAIT_SLICE, SIGNAL_CHECK_INTERVAL};
 use crate::shards::{LocationFields, ReplicaFields, location_fields, replica_fields};
+
+/// Interval at which a waiting call checks for signals, such as Ctrl-C.
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum duration of one wait on a thread that does not run signal handlers.
+const MAX_WAIT_SLICE: Duration = Duration::from_secs(3600);
 
 /// The implementation shared by all kinds of watch.
 struct BaseWatch<E: 'static>(NodeBound<node::Watch<E>>);

@@ -310,7 +310,7 @@ impl Session {
         timeout: Option<Duration>,
     ) -> Result<Token> {
         let key = Key::for_host(key)?;
-        let tokens = self.acquire_keys(vec![key], options, timeout)?;
+        let tokens = self.acquire_keys(vec![key], options, timeout, &drop)?;
         tokens.first().copied().ok_or_else(|| Status::Internal.into())
     }
 
@@ -325,7 +325,22 @@ impl Session {
         options: &LockOptions,
         timeout: Option<Duration>,
     ) -> Result<Vec<Token>> {
-        self.acquire_keys(parse_keys(keys)?, options, timeout)
+        self.acquire_cancellable(keys, options, timeout, &drop)
+    }
+
+    /// Like [`Session::acquire_all_tokens`], but passes the request's ID to `submitted` before it
+    /// waits, so that another thread can [cancel](Session::cancel) the request.
+    ///
+    /// # Errors
+    /// See [`Session::acquire_all_tokens`]. [`Status::Cancelled`].
+    pub fn acquire_cancellable(
+        &self,
+        keys: &[&[u8]],
+        options: &LockOptions,
+        timeout: Option<Duration>,
+        submitted: &dyn Fn(AcquireId),
+    ) -> Result<Vec<Token>> {
+        self.acquire_keys(parse_keys(keys)?, options, timeout, submitted)
     }
 
     fn acquire_keys(
@@ -333,6 +348,7 @@ impl Session {
         keys: Vec<Key>,
         options: &LockOptions,
         timeout: Option<Duration>,
+        submitted: &dyn Fn(AcquireId),
     ) -> Result<Vec<Token>> {
         check_may_block()?;
         if !self.outlasts_outages(timeout) {
@@ -342,6 +358,7 @@ impl Session {
         let sender_slot = slot.clone();
         let done = Box::new(move |result| sender_slot.set(result));
         let ledger_id = self.request_for_host(keys.clone(), options, timeout, done)?;
+        submitted(ledger_id);
         if let Some(reader) = self.context.engine.response_reader() {
             reader.read(&mut || slot.is_empty());
         }
@@ -367,8 +384,7 @@ impl Session {
 
     /// Returns the time after which a blocked caller must cancel its request itself. That is
     /// necessary only on an in-memory node, whose clock may be simulated.
-    #[doc(hidden)]
-    pub fn local_timeout(&self, timeout: Option<Duration>) -> Option<Duration> {
+    fn local_timeout(&self, timeout: Option<Duration>) -> Option<Duration> {
         self.context.engine.as_memory()?;
         timeout.filter(|timeout| !timeout.is_zero())
     }
