@@ -42,6 +42,15 @@ pub fn host_name() -> String {
     String::from_utf8_lossy(&name[..length]).into_owned()
 }
 
+/// Describes this process to an operator, as `HOST pid N`.
+pub fn label() -> String {
+    #[cfg(test)]
+    if simulated_thread::is_enabled() {
+        return format!("pid {}", id());
+    }
+    format!("{} pid {}", host_name(), id())
+}
+
 /// Returns whether this PID namespace certainly has no process `pid`.
 pub fn has_exited(pid: u32) -> bool {
     #[cfg(test)]

@@ -169,7 +169,7 @@ pub(super) fn open_net(
         instance_id: options.instance_id,
         class: ConnectionClass::Client,
         to: None,
-        address: String::new(),
+        address: process::label(),
     };
     let settings = net::NetSettings {
         backoff_max: Duration::from_millis(200),

@@ -590,6 +590,11 @@ impl RaftEngine {
         Ok(())
     }
 
+    /// Returns the host and process ID of a client's session that is attached to this member.
+    pub(crate) fn client_process(&self, session: crate::base::SessionId) -> Option<String> {
+        self.core.clients.process(session)
+    }
+
     /// Returns the number of client operations that have failed on this member, by status name.
     pub fn rejected_operations(&self) -> BTreeMap<&'static str, u64> {
         self.core.clients.rejected_operations()

@@ -124,7 +124,7 @@ pub struct Hello {
     /// The node that the dialler expects to reach, or `None` for any node.
     pub to: Option<String>,
     /// The address on which the sender accepts only clients, or empty if the sender has no such
-    /// address.
+    /// address. A client sends its host and process ID instead, for listings.
     pub address: String,
 }
 

@@ -397,6 +397,9 @@ impl EventSink for NodeEventSink {
         let core = self.core.get().and_then(Weak::upgrade).ok_or_else(starting)?;
         match rpc::decode(payload)? {
             NodeCall::Report => report::handle_call(&core, origin),
+            NodeCall::Processes(sessions) => {
+                super::reports::processes::handle_call(&core.context, origin, &sessions)
+            }
             NodeCall::CheckChange { change, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
                 change_check::handle_check(&core.context, origin, &change, timeout)

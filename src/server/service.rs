@@ -131,6 +131,11 @@ impl ClientService {
         self.sessions.any_attached() || self.watches.any_open()
     }
 
+    /// See [`ClientSessions::process`].
+    pub fn process(&self, session: SessionId) -> Option<String> {
+        self.sessions.process(session)
+    }
+
     /// Returns the number of client operations that have failed, by status.
     pub fn rejected_operations(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.rejected).clone()

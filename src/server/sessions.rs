@@ -90,6 +90,14 @@ impl ClientSessions {
         }
     }
 
+    /// Returns the host and process ID that the client of an attached session has stated.
+    pub fn process(&self, session: SessionId) -> Option<String> {
+        const LENGTH_MAX: usize = 96;
+        let inner = self.inner();
+        let stated = &inner.listeners_by_session.get(&session)?.remote().hello.address;
+        (!stated.is_empty()).then(|| stated.chars().take(LENGTH_MAX).collect())
+    }
+
     /// Returns the connections that receive session events.
     pub fn listeners(&self) -> Vec<Connection> {
         let inner = self.inner();

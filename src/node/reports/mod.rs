@@ -13,6 +13,8 @@ pub(crate) mod ledger_history;
 #[cfg(feature = "cluster")]
 pub(super) mod ledger_leases;
 #[cfg(feature = "cluster")]
+pub(super) mod processes;
+#[cfg(feature = "cluster")]
 pub(crate) mod report;
 #[cfg(feature = "cluster")]
 pub(crate) mod reported;

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 
 import pytest
 
@@ -109,3 +110,22 @@ def test_running_client_loses_thousands_of_sessions(cluster):
             return {row["client"] for row in status["clients"]}
 
         wait_until(lambda: "web" not in clients())
+
+
+def test_listing_tells_apart_the_processes_that_share_a_certificate(cluster, start):
+    code = """
+import json, sys, tenure
+node = tenure.connect(sys.argv[1], session_ttl=3600, **json.loads(sys.argv[2]))
+grant = node.acquire(sys.argv[3], ttl=3600)
+print("ready")
+sys.stdin.read()
+"""
+    settings = json.dumps({"request_timeout": LIMIT, **cluster.ca.client("web")})
+    programs = {key: start(code, cluster.addresses[0], settings, key) for key in "ab"}
+    for program in programs.values():
+        program.expect("ready")
+    rows = values(command_of(cluster, "admin")("locks", "list").stdout)
+    assert {row["key"]: (row["holder"], row["process"]) for row in rows} == {
+        key: ("web", f"{socket.gethostname()} pid {program.process.pid}")
+        for key, program in programs.items()
+    }

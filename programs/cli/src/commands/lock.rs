@@ -2,12 +2,12 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::process::{self, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use tenure::base::Status;
 use tenure::base::escape::escape;
-use tenure::base::process::host_name;
+use tenure::base::process;
 use tenure::node::{
     Grant, LockMode, LockOptions, LossReason, METADATA_MAX, Renew, Session, TTL_MIN,
 };
@@ -123,7 +123,7 @@ fn timing(args: &Args) -> Result<(Duration, StopPolicy)> {
 
 fn describe(program: &Command) -> Vec<u8> {
     let program = program.get_program().display();
-    format!("{} pid {}: {program}", host_name(), process::id()).into_bytes()
+    format!("{}: {program}", process::label()).into_bytes()
 }
 
 fn lock_options(args: &Args, ttl: Duration, default_metadata: Vec<u8>) -> LockOptions {

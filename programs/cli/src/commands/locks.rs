@@ -1,5 +1,6 @@
 //! `tenure locks`: lists and force-releases locks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
@@ -20,8 +21,8 @@ use crate::name::Name;
 /// after a query that took long, so the largest pages would make the listing slower.
 const PAGE_SIZE: usize = 1_024;
 
-const COLUMNS: [&str; 8] =
-    ["key", "holder", "token", "mode", "remaining", "held_for", "waiters", "metadata"];
+const COLUMNS: [&str; 9] =
+    ["key", "holder", "token", "mode", "remaining", "held_for", "waiters", "process", "metadata"];
 const WAITER_COLUMNS: [&str; 2] = ["waiter", "waited"];
 
 #[derive(clap::Subcommand)]
@@ -63,16 +64,22 @@ fn list(args: ListArgs, context: &Context) -> Result<()> {
     let columns = [&COLUMNS[..], if args.waiters { &WAITER_COLUMNS } else { &[] }].concat();
     let mut table = Table::new(&context.out, &columns);
     let pages = read_ahead(client.clone(), prefix.clone(), args.limit.unwrap_or(usize::MAX))?;
+    let mut processes = Processes::default();
     while let Some(page) = interrupt::receive(&pages)?? {
+        processes.load(&client, page.iter().flat_map(|lock| &lock.holders).map(|h| h.session));
         for lock in page {
             let key = escape(lock.key.as_bytes());
             if lock.holders.is_empty() {
                 table.push(&json!({ "key": key, "holder": null }))?;
             }
-            lock.holders.iter().try_for_each(|holder| push_holder(&mut table, &key, holder))?;
+            for holder in &lock.holders {
+                push_holder(&mut table, &key, holder, processes.get(holder.session))?;
+            }
             if args.waiters && lock.holders.first().is_none_or(|holder| holder.waiters > 0) {
-                for waiter in client.session().contenders(lock.key.as_bytes())?.waiters {
-                    table.push(&waiter_row(&key, &waiter))?;
+                let waiters = client.session().contenders(lock.key.as_bytes())?.waiters;
+                processes.load(&client, waiters.iter().map(|waiter| waiter.session));
+                for waiter in waiters {
+                    table.push(&waiter_row(&key, &waiter, processes.get(waiter.session)))?;
                 }
             }
         }
@@ -80,6 +87,24 @@ fn list(args: ListArgs, context: &Context) -> Result<()> {
     match prefix.as_bytes() {
         [] => table.finish("no locks"),
         _ => table.finish(&format!("no locks with prefix {prefix}")),
+    }
+}
+
+/// The escaped host and process ID of each session so far. Many processes may share a name.
+#[derive(Default)]
+struct Processes(BTreeMap<SessionId, Option<String>>);
+
+impl Processes {
+    fn load(&mut self, node: &Node, sessions: impl Iterator<Item = SessionId>) {
+        let new = BTreeSet::from_iter(sessions.filter(|session| !self.0.contains_key(session)));
+        let new = Vec::from_iter(new);
+        for (session, process) in new.iter().zip(node.session_processes(&new)) {
+            self.0.insert(*session, process.map(|process| escape(process.as_bytes())));
+        }
+    }
+
+    fn get(&self, session: SessionId) -> Option<&str> {
+        self.0.get(&session)?.as_deref()
     }
 }
 
@@ -121,6 +146,7 @@ struct HolderRow<'a> {
     limit: u32,
     metadata: String,
     mode: &'static str,
+    process: Option<&'a str>,
     remaining: f64,
     session: SessionId,
     token: Token,
@@ -138,7 +164,12 @@ impl Display for Tenths {
     }
 }
 
-fn push_holder(table: &mut Table<'_>, key: &str, holder: &Holder) -> Result<()> {
+fn push_holder(
+    table: &mut Table<'_>,
+    key: &str,
+    holder: &Holder,
+    process: Option<&str>,
+) -> Result<()> {
     let (units, limit) = match holder.mode {
         LockMode::Exclusive => (1, 1),
         LockMode::Shared => (1, 0),
@@ -151,6 +182,7 @@ fn push_holder(table: &mut Table<'_>, key: &str, holder: &Holder) -> Result<()> 
         limit,
         metadata: escape(&holder.metadata),
         mode: mode_name(holder.mode),
+        process,
         remaining: holder.remaining.as_secs_f64(),
         session: holder.session,
         token: holder.token,
@@ -159,16 +191,20 @@ fn push_holder(table: &mut Table<'_>, key: &str, holder: &Holder) -> Result<()> 
     };
     let (remaining, held_for) = (Tenths(holder.remaining), Tenths(holder.held_for));
     let HolderRow { holder, token, mode, waiters, metadata, .. } = &row;
-    let cells: [&dyn Display; COLUMNS.len() + WAITER_COLUMNS.len()] =
-        [&key, holder, &token.0, mode, &remaining, &held_for, waiters, metadata, &"-", &"-"];
+    let process = process.unwrap_or("-");
+    let cells: [&dyn Display; COLUMNS.len() + WAITER_COLUMNS.len()] = [
+        &key, holder, &token.0, mode, &remaining, &held_for, waiters, &process, metadata, &"-",
+        &"-",
+    ];
     table.push_cells(&row, &cells)
 }
 
-fn waiter_row(key: &str, waiter: &Waiter) -> serde_json::Value {
+fn waiter_row(key: &str, waiter: &Waiter, process: Option<&str>) -> serde_json::Value {
     json!({
         "key": key,
         "holder": null,
         "waiter": Name::new(&waiter.node),
+        "process": process,
         "mode": mode_name(waiter.mode),
         "waited": waiter.waited.as_secs_f64(),
     })
