@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code)]
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec};
-use rustix::net::{RecvFlags, SendFlags};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
@@ -80,8 +80,17 @@ impl Descriptors {
         Some(Ok(()))
     }
 
-    fn send(&self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(rustix::net::send(&self.socket, bytes, SendFlags::NOSIGNAL)?)
+    /// Never raises `SIGPIPE`, which would end the host if its thread were the writer.
+    fn poll_send(&self, cx: &mut Context<'_>, buffers: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let send = || {
+            let no_control = &mut SendAncillaryBuffer::default();
+            Ok(rustix::net::sendmsg(&self.socket, buffers, no_control, SendFlags::NOSIGNAL)?)
+        };
+        loop {
+            if let Ok(result) = ready!(self.socket.poll_write_ready(cx))?.try_io(|_| send()) {
+                return Poll::Ready(result);
+            }
+        }
     }
 }
 
@@ -143,12 +152,20 @@ impl AsyncWrite for WatchedSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        loop {
-            let mut readiness = ready!(self.0.socket.poll_write_ready(cx))?;
-            if let Ok(result) = readiness.try_io(|_| self.0.send(bytes)) {
-                return Poll::Ready(result);
-            }
-        }
+        self.0.poll_send(cx, &[IoSlice::new(bytes)])
+    }
+
+    /// After a failed handshake, TLS writes only once, and its alert is not the first buffer.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffers: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.0.poll_send(cx, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
