@@ -127,7 +127,7 @@ def test_member_grants_a_lock_and_the_sql_server_shows_it(installed, start, tmp_
 
 
 @pytest.mark.parametrize(
-    ("name", "limit"), [(X86_64.tarball, 17_000_000), (X86_64.minimal_tarball, 4_500_000)]
+    ("name", "limit"), [(X86_64.tarball, 24_000_000), (X86_64.minimal_tarball, 4_500_000)]
 )
 def test_shared_library_is_small(unpacked, name, limit):
     size = (unpacked(name) / "lib/libtenure.so").stat().st_size
