@@ -76,6 +76,7 @@ impl LockTable {
         if has_class { Some(ttl) } else { longer }
     }
 
+    #[inline(always)]
     fn reschedule(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
         let from = if r.is(MANUAL) {

@@ -257,6 +257,7 @@ impl Session {
 
     /// Adds a grant that was issued to `session` to the holder's view. Returns false if the grant
     /// was lost before the response arrived.
+    #[inline(always)]
     fn track(
         &self,
         session: SessionId,
@@ -266,7 +267,8 @@ impl Session {
         renew: RenewalMode,
         sent: Moment,
     ) -> bool {
-        let period = self.state.period_ns();
+        // Only a grant that the session renews can shorten the interval of its renewals.
+        let period = (renew != RenewalMode::Manual).then(|| self.state.period_ns());
         let (start, ttl_ns) = self.lease(&key, token, terms, sent);
         if !self.state.grants.add(key, token, ttl_ns, start, renew) {
             return false;
@@ -280,7 +282,7 @@ impl Session {
         if terms.owner != 0 {
             self.state.grants.set_owner(token, terms.owner);
         }
-        if self.state.period_ns() < period {
+        if period.is_some_and(|period| self.state.period_ns() < period) {
             self.state.wake_keeper();
         }
         true

@@ -242,6 +242,7 @@ impl Grants {
     /// Starts tracking a grant. Unless it is renewed manually, the node renews the grant and warns
     /// the host when the grant is at risk. Returns false and changes nothing if the grant is
     /// already lost.
+    #[inline(always)]
     pub(super) fn add(
         &self,
         key: Key,
@@ -289,6 +290,7 @@ impl Grants {
         self.has_grants.load(SeqCst) && self.remove_tracked(token)
     }
 
+    #[inline]
     fn remove_tracked(&self, token: Token) -> bool {
         self.stripe(token).grants.remove(&token).is_some()
     }
