@@ -465,7 +465,7 @@ impl RequestDispatcher {
         self.finish_batch(batch, call).await;
     }
 
-    /// Each attempt of `call` is tagged with the indexes in `batch` of the operations that it sends.
+    /// Each attempt of `call` is tagged with the indexes of the operations that it sends.
     pub async fn finish_batch(
         self: Arc<RequestDispatcher>,
         batch: Vec<PendingOperation>,

@@ -267,7 +267,7 @@ pub fn parse_replacement(old: &Schedule, new: &JsonObject) -> Result<Schedule> {
 /// ThemisDB's format lacks.
 ///
 /// # Errors
-/// As [`from_json`]. `id` cannot be changed, nor can a field whose value that format cannot express.
+/// As [`from_json`]. `id` cannot be changed, nor can a value that this format cannot express.
 pub fn apply_patch(schedule: &Schedule, patch: JsonObject) -> Result<Schedule> {
     if patch.get("id").is_some_and(|id| *id != schedule.id) {
         return Err(Error::invalid("id", "cannot be changed"));
