@@ -102,7 +102,7 @@ impl CatalogCore {
         host: Arc<dyn SchemaHost>,
         options: &CatalogOptions,
     ) -> CatalogCore {
-        let (wake, progress) = (Arc::<WakeSignal>::default(), Arc::<ProgressSignal>::default());
+        let (wake, progress) = (session.state.wake_on_open(), Arc::<ProgressSignal>::default());
         progress.update(|progress| progress.position = options.position);
         CatalogCore {
             session: session.clone(),

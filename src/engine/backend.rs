@@ -8,7 +8,9 @@ use std::ops::Deref;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use super::{Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
+use super::{
+    Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, MemoryEngine, SessionRequestId,
+};
 use crate::base::code::code_enum;
 use crate::base::completion::exactly_once;
 use crate::base::interrupt::receive;
@@ -30,6 +32,9 @@ pub const GRANTS_PER_QUERY: usize = 512;
 
 /// Receives the result of a query.
 pub type QueryCompletion = Box<dyn FnOnce(Result<QueryResult>) + Send>;
+
+/// A value that is dropped once the ledger has answered a request, or the request has failed.
+pub type Receipt = Box<dyn Send>;
 
 code_enum! {
     /// Location of a node's ledger.
@@ -82,6 +87,13 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// for a lock, when the wait completes. A backend that closes may drop it instead, which
     /// [`Engine::submit`] turns into a call.
     fn submit(&self, request: &Request, done: Completion);
+
+    /// Like [`Backend::submit`], for a request that may wait for a lock. Drops `receipt` at the
+    /// first response, even if the request then waits. The default suits a backend that responds
+    /// within the call.
+    fn submit_wait(&self, request: &Request, _receipt: Receipt, done: Completion) {
+        self.submit(request, done);
+    }
 
     /// Blocking form of [`Backend::submit`].
     fn execute(&self, request: &Request) -> Result<Outcome> {
@@ -288,6 +300,23 @@ impl Engine {
         (**self).query_linearizable_async(query, exactly_once(done));
     }
 
+    /// Like [`Engine::submit`], but also drops `receipt` at the first response.
+    pub(crate) fn submit_with_receipt(
+        &self,
+        request: &Request,
+        receipt: Receipt,
+        done: Completion,
+    ) {
+        if wait_params(request).is_some() {
+            return self.submit_wait(request, receipt, exactly_once(done));
+        }
+        let done = move |result| {
+            done(result);
+            drop(receipt);
+        };
+        self.submit(request, Box::new(done));
+    }
+
     /// Executes an operation that may safely arrive late; see [`Op::overwrites`].
     pub(crate) fn execute_op(&self, session: SessionId, op: impl Into<Op>) -> Result<Outcome> {
         self.execute(&unordered(session, op.into()))
@@ -358,6 +387,17 @@ impl Engine {
                 ),
             )),
         }
+    }
+}
+
+/// If the operation can wait for a lock, returns its ID and its maximum wait in ms.
+pub(super) fn wait_params(request: &Request) -> Option<(SessionRequestId, u64)> {
+    match &request.op {
+        Op::Acquire { wait_ms: Some(wait), req, .. }
+        | Op::AcquireAll { wait_ms: Some(wait), req, .. } => {
+            Some((SessionRequestId { session: request.session, req: *req }, *wait))
+        }
+        _ => None,
     }
 }
 

@@ -35,6 +35,7 @@ use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
 use crate::store::{ClockMarkFile, DataDir, RedbState, StaleMarker, StateStore, SyncTimes, Wal};
 
+use super::backend::{Receipt, wait_params};
 use super::delivery::OutcomeDelivery;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
@@ -280,16 +281,6 @@ fn stored_incarnation(state: &RedbState) -> Result<u128> {
 pub(super) fn wait_result_timeout() -> Error {
     let reason = "outcome unknown: the cluster did not report the result of the wait in time";
     Error::new(Status::Unavailable, reason)
-}
-
-pub(super) fn wait_params(request: &Request) -> Option<(SessionRequestId, u64)> {
-    match &request.op {
-        Op::Acquire { wait_ms: Some(wait), req, .. }
-        | Op::AcquireAll { wait_ms: Some(wait), req, .. } => {
-            Some((SessionRequestId { session: request.session, req: *req }, *wait))
-        }
-        _ => None,
-    }
 }
 
 impl LedgerReader for RaftEngine {
@@ -625,18 +616,21 @@ impl Backend for RaftEngine {
         if let Some(audited) = request.audited(|| self.consensus.own_source()) {
             return self.consensus.submit(audited, done);
         }
-        let Some((op, wait_ms)) = wait_params(request) else {
-            return match &request.op {
-                // A release without a sequence number may be acknowledged before it commits,
-                // because the session later checks that the lock was freed. A release with a
-                // sequence number may be retried by another process, which could exit before it
-                // makes that check. Such a release must therefore wait for the commit.
-                Op::Release { .. } if request.seq == 0 => {
-                    self.consensus.submit_early(request.clone(), done);
-                }
-                _ => self.consensus.submit(request.clone(), done),
-            };
-        };
+        match &request.op {
+            _ if wait_params(request).is_some() => self.submit_wait(request, Box::new(()), done),
+            // A release without a sequence number may be acknowledged before it commits, because
+            // the session later checks that the lock was freed. A release with a sequence number
+            // may be retried by another process, which could exit before it makes that check. Such
+            // a release must therefore wait for the commit.
+            Op::Release { .. } if request.seq == 0 => {
+                self.consensus.submit_early(request.clone(), done);
+            }
+            _ => self.consensus.submit(request.clone(), done),
+        }
+    }
+
+    fn submit_wait(&self, request: &Request, receipt: Receipt, done: Completion) {
+        let Some((op, wait_ms)) = wait_params(request) else { return self.submit(request, done) };
         // Park before submitting: the event that completes the wait may arrive before the response.
         self.core.delivery.park(op, done);
         if let Some(reason) = self.core.stop_error() {
@@ -647,6 +641,7 @@ impl Backend for RaftEngine {
         self.consensus.submit(
             request.clone(),
             Box::new(move |result| {
+                let _receipt = receipt;
                 if !matches!(result, Ok(Outcome::Queued { .. })) {
                     return core.complete(op, result);
                 }

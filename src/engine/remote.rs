@@ -25,9 +25,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
-use super::backend::GRANTS_PER_QUERY;
+use super::backend::{GRANTS_PER_QUERY, Receipt, wait_params};
 use super::delivery::OutcomeDelivery;
-use super::raft::{wait_params, wait_result_timeout};
+use super::raft::wait_result_timeout;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
     QueryCompletion, SessionRequestId,
@@ -597,17 +597,23 @@ impl Backend for ClientEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
+        if wait_params(request).is_some() {
+            return self.submit_wait(request, Box::new(()), done);
+        }
         let core = self.core.clone();
-        let Some((op, wait_ms)) = wait_params(request) else {
-            core.state().record_request(request);
-            let on_result = move |request: Request, result: Result<Outcome>| {
-                if let Ok(outcome) = &result {
-                    core.state().record_outcome(&request, outcome);
-                }
-                done(result);
-            };
-            return self.link.submit(request.clone(), Box::new(on_result));
+        core.state().record_request(request);
+        let on_result = move |request: Request, result: Result<Outcome>| {
+            if let Ok(outcome) = &result {
+                core.state().record_outcome(&request, outcome);
+            }
+            done(result);
         };
+        self.link.submit(request.clone(), Box::new(on_result));
+    }
+
+    fn submit_wait(&self, request: &Request, receipt: Receipt, done: Completion) {
+        let Some((op, wait_ms)) = wait_params(request) else { return self.submit(request, done) };
+        let core = self.core.clone();
         core.delivery.park(op, done);
         core.state().unanswered.insert(op, request.clone());
         let connection_count = core.state().connection_count;
@@ -617,6 +623,7 @@ impl Backend for ClientEngine {
             Box::new(move |request, result| {
                 let waits = wait_ms != u64::MAX && matches!(result, Ok(Outcome::Queued { .. }));
                 core.on_acquire_response(op, request, result, connection_count);
+                drop(receipt);
                 if let Some(link) = core.link.get().and_then(Weak::upgrade).filter(|_| waits) {
                     link.after(timeout, move || core.complete(op, Err(wait_result_timeout())));
                 }

@@ -31,7 +31,7 @@ use crate::ledger::{ComponentOp, GateOp, Op, Outcome, Request};
 use crate::node::context::NodeContext;
 use crate::node::event::Event;
 use crate::node::options::LockOptions;
-use crate::node::session::{Leader, LeaderView, Session};
+use crate::node::session::{Leader, LeaderView, Requester, Session};
 
 /// Logs a line about a gate, under the name of its group if it has one.
 macro_rules! log {
@@ -399,7 +399,7 @@ impl GateState {
                 }
             }
         };
-        self.context.engine.submit(&request, Box::new(completion));
+        self.session.state.submit_for(Requester::Gate, request, Box::new(completion));
     }
 
     /// Records the lease that this gate campaigns for, and deregisters the gate from its previous
@@ -413,7 +413,7 @@ impl GateState {
         let op = Op::Component(ComponentOp::Gates(GateOp::Deregister { lease_key: previous }));
         let request = Request { session: self.session.id(), seq: 0, op };
         // If this fails, the registration ends with the session.
-        self.context.engine.submit(&request, Box::new(drop));
+        self.session.state.submit_for(Requester::Gate, request, Box::new(drop));
     }
 
     /// Requests the lock. [`GateState::handle_lease_result`] handles the response.

@@ -16,6 +16,7 @@ use super::grants::LeaseStart;
 use super::in_doubt::in_doubt;
 use super::orphans::OpenRequest;
 use super::state::{InDoubtRequest, PendingAcquire};
+use super::window::Requester;
 use crate::base::clock::NS_PER_MS;
 use crate::base::completion::exactly_once;
 use crate::base::interrupt::{self, receive};
@@ -50,8 +51,7 @@ pub(super) struct AcquireRequest {
     /// locks, and that request has a different ID (see `takeover`).
     pub(super) open: OpenRequest,
     pub(super) options: LockOptions,
-    /// The request is for the lease of a gate.
-    for_gate: bool,
+    pub(super) requester: Requester,
     /// Send time of the request. The grants' leases start at this time, or at a later renewal of
     /// the session.
     sent: Moment,
@@ -64,7 +64,10 @@ pub(super) struct AcquireRequest {
 
 impl AcquireRequest {
     fn renewal_mode(&self) -> RenewalMode {
-        if self.for_gate { RenewalMode::Gate } else { renewal_mode(self.options.renew) }
+        match self.requester {
+            Requester::Gate => RenewalMode::Gate,
+            Requester::Host => renewal_mode(self.options.renew),
+        }
     }
 
     pub(super) fn op(&self, keys: Vec<Key>, wait_ms: Option<u64>) -> Op {
@@ -184,7 +187,7 @@ impl Session {
             self.state.start_audits();
         }
         if response.as_ref().is_err_and(in_doubt) {
-            self.state.cancel_in_doubt(vec![key.clone()], ledger_id);
+            self.state.cancel_in_doubt(Requester::Host, vec![key.clone()], ledger_id);
         }
         let outcome = response?;
         if self.inherited_token(&outcome).is_some() {
@@ -195,11 +198,12 @@ impl Session {
             if self.track(session, key.clone(), token, &options.terms(), renew, sent) {
                 return Ok(token);
             }
-            self.state.cancel_in_doubt(vec![key], ledger_id);
+            self.state.cancel_in_doubt(Requester::Host, vec![key], ledger_id);
             self.check_not_closed()?;
             return Err(lost_before_delivery());
         }
-        let pending = PendingAcquire { keys: vec![key.clone()], cancelled: None };
+        let pending =
+            PendingAcquire { keys: vec![key.clone()], requester: Requester::Host, cancelled: None };
         self.state.pending().insert(ledger_id, pending);
         let (sender, receiver) = mpsc::sync_channel(1);
         let done = Box::new(move |result| _ = sender.send(result));
@@ -209,7 +213,7 @@ impl Session {
                 caller_id: ledger_id,
                 open,
                 options: options.clone(),
-                for_gate: false,
+                requester: Requester::Host,
                 sent,
                 started: sent,
                 refresh_attempts: 0,
@@ -424,7 +428,7 @@ impl Session {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
     ) -> Result<AcquireId> {
-        self.start_request(self.next_request_id(), keys, options, false, timeout, done)
+        self.start_request(self.next_request_id(), keys, options, Requester::Host, timeout, done)
     }
 
     /// Requests the lease of a gate, and waits in its queue without a timeout.
@@ -435,7 +439,7 @@ impl Session {
         done: AcquireCallback,
     ) -> Result<AcquireId> {
         self.state.has_gates.store(true, SeqCst);
-        self.start_request(self.next_request_id(), vec![key], options, true, None, done)
+        self.start_request(self.next_request_id(), vec![key], options, Requester::Gate, None, done)
     }
 
     pub(super) fn start_request(
@@ -443,7 +447,7 @@ impl Session {
         AcquireId(caller_id): AcquireId,
         keys: Vec<Key>,
         options: &LockOptions,
-        for_gate: bool,
+        requester: Requester,
         timeout: Option<Duration>,
         done: AcquireCallback,
     ) -> Result<AcquireId> {
@@ -464,14 +468,14 @@ impl Session {
         };
         self.state
             .pending()
-            .insert(caller_id, PendingAcquire { keys: keys.clone(), cancelled: None });
+            .insert(caller_id, PendingAcquire { keys: keys.clone(), requester, cancelled: None });
         let now = self.context.now();
         let acquire = AcquireRequest {
             session,
             caller_id,
             open: self.state.begin_request(caller_id),
             options: options.clone(),
-            for_gate,
+            requester,
             sent: now,
             started: now,
             refresh_attempts: 0,
@@ -488,8 +492,9 @@ impl Session {
     pub(super) fn send(&self, keys: Vec<Key>, wait_ms: Option<u64>, acquire: AcquireRequest) {
         let request = Request { session: acquire.session, seq: 0, op: acquire.op(keys, wait_ms) };
         let this = self.clone();
-        self.context.engine.submit(
-            &request,
+        self.state.submit_for(
+            acquire.requester,
+            request,
             Box::new(move |outcome| this.handle_response(acquire, outcome.and_then(granted_token))),
         );
     }
@@ -628,7 +633,7 @@ impl Session {
         // The caller gets an error, but the ledger may have granted the lock. Release the lock by
         // cancelling the request, because the grant's token may be unknown.
         if may_hold && result.is_err() {
-            self.state.cancel_in_doubt(keys, acquire.open.id);
+            self.state.cancel_in_doubt(acquire.requester, keys, acquire.open.id);
         }
         if result.as_ref().is_err_and(|e| !matches!(e.status(), Status::Busy | Status::LockDelay)) {
             self.state.start_audits();
@@ -695,22 +700,25 @@ impl Session {
         if self.end_wait(request_id, Status::Cancelled.into()) {
             return true;
         }
-        let keys = match self.state.pending().get_mut(&request_id.0) {
+        let (keys, requester) = match self.state.pending().get_mut(&request_id.0) {
             Some(pending) => {
                 pending.cancelled.get_or_insert(Status::Cancelled);
-                pending.keys.clone()
+                (pending.keys.clone(), pending.requester)
             }
             None => return false,
         };
+        if requester == Requester::Gate && self.state.cancel_unsent(request_id.0) {
+            return true;
+        }
         let (state, session) = (self.state.clone(), self.state.id());
         let request =
             Request { session, seq: 0, op: Op::Cancel { keys: keys.clone(), req: request_id.0 } };
         let done = move |result: Result<Outcome>| {
             if result.is_err_and(|error| state.retries_after(&error)) && state.id() == session {
-                state.retry_later(InDoubtRequest::Acquire(keys, request_id.0));
+                state.retry_later(InDoubtRequest::Acquire(requester, keys, request_id.0));
             }
         };
-        self.context.engine.submit(&request, Box::new(done));
+        self.state.submit_for(requester, request, Box::new(done));
         true
     }
 }
@@ -749,17 +757,17 @@ mod tests {
             caller_id: request_id,
             open: session.state.begin_request(request_id),
             options,
-            for_gate: false,
+            requester: Requester::Host,
             sent: session.context.now(),
             started: session.context.now(),
             refresh_attempts: 0,
             done,
         };
         let keys = parse_keys(keys).unwrap();
-        session
-            .state
-            .pending()
-            .insert(request_id, PendingAcquire { keys: keys.clone(), cancelled: None });
+        session.state.pending().insert(
+            request_id,
+            PendingAcquire { keys: keys.clone(), requester: Requester::Host, cancelled: None },
+        );
         let granted = session
             .context
             .engine

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::{InDoubtRequest, SessionState};
+use super::window::Requester;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
-use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Query, QueryResult, Rejection};
+use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Query, QueryResult, Rejection, Request};
 
 /// Delay before an acknowledged release is verified. Unless the leader fails, every member applies
 /// the release within this delay.
@@ -71,7 +72,9 @@ impl SessionState {
         }
         for in_doubt_request in requests {
             match in_doubt_request {
-                InDoubtRequest::Acquire(keys, req) => self.cancel_in_doubt(keys, req),
+                InDoubtRequest::Acquire(requester, keys, req) => {
+                    self.cancel_in_doubt(requester, keys, req)
+                }
                 InDoubtRequest::Release(key, token) => self.release_lost(key, token),
                 #[cfg(feature = "cluster")]
                 InDoubtRequest::Deregistration(session, op) => {
@@ -203,12 +206,17 @@ impl SessionState {
     }
 
     /// Cancels request `req`. The cancellation releases any locks that were granted to the request.
-    pub(super) fn cancel_in_doubt(self: &Arc<SessionState>, keys: Vec<Key>, req: u64) {
+    pub(super) fn cancel_in_doubt(
+        self: &Arc<SessionState>,
+        requester: Requester,
+        keys: Vec<Key>,
+        req: u64,
+    ) {
         let (state, session) = (self.clone(), self.id());
         let op = Op::Cancel { keys: keys.clone(), req };
         let done = Box::new(move |result: Result<Outcome>| match result {
             Err(e) if state.retries_after(&e) && state.id() == session => {
-                state.retry_later(InDoubtRequest::Acquire(keys, req))
+                state.retry_later(InDoubtRequest::Acquire(requester, keys, req))
             }
             Ok(Outcome::Cancelled { was_granted: true }) => {
                 tracing::info!(
@@ -218,7 +226,7 @@ impl SessionState {
             }
             Ok(_) | Err(_) => {}
         });
-        self.context.engine.submit_op(session, op, done);
+        self.submit_for(requester, Request { session, seq: 0, op }, done);
     }
 }
 
@@ -235,7 +243,7 @@ mod tests {
         Backend, Engine, EngineKind, KeyWatch, LedgerReader, LocalRead, MemoryEngine,
         QueryCompletion,
     };
-    use crate::ledger::{KeyPattern, LockView, Params, Request};
+    use crate::ledger::{KeyPattern, LockView, Params};
     use crate::node::{Env, LockOptions, Node};
 
     #[derive(Default)]

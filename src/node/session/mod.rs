@@ -18,12 +18,14 @@ mod state;
 mod takeover;
 mod timeout_error;
 mod waits;
+mod window;
 
 pub use self::acquire::AcquireId;
 pub(super) use self::election::LeaderView;
 pub use self::election::{Election, Leader, Leadership};
 pub use self::grant::Grant;
 pub(super) use self::state::{SessionObserver, SessionState, Takeover};
+pub(super) use self::window::Requester;
 pub use state::LOSSES_MAX;
 
 use crate::engine::LedgerReader;

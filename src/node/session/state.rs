@@ -17,6 +17,7 @@ use super::in_doubt::UnconfirmedReleases;
 use super::orphans::{GrantAudit, INHERITED_REQUEST};
 use super::overwrites::Overwrites;
 use super::waits::LockWaits;
+use super::window::{CampaignWindow, Requester};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token, interrupt};
@@ -26,7 +27,7 @@ use crate::node::clocks::{ClockVerdict, LedgerClockCheck};
 use crate::node::context::NodeContext;
 use crate::node::convert::unexpected;
 use crate::node::event::{Event, LossReason};
-use crate::node::wake::Deadline;
+use crate::node::wake::{Deadline, WakeSignal};
 
 /// Value of `period_start_ns` that makes a renewal due immediately, even just after boot, when
 /// BOOTTIME is still less than one renewal period.
@@ -56,6 +57,7 @@ pub(in crate::node) struct Takeover {
 
 pub(super) struct PendingAcquire {
     pub(super) keys: Vec<Key>,
+    pub(super) requester: Requester,
     /// Set on cancellation to the status that the caller will receive.
     pub(super) cancelled: Option<Status>,
 }
@@ -63,7 +65,7 @@ pub(super) struct PendingAcquire {
 /// A request whose response was lost, and which may have taken effect. See `in_doubt`.
 pub(super) enum InDoubtRequest {
     /// An acquisition (keys and request ID) that must be cancelled.
-    Acquire(Vec<Key>, u64),
+    Acquire(Requester, Vec<Key>, u64),
     /// A release that must be resent.
     Release(Key, Token),
     /// The deregistration of a catalog host or a worker, which must be resent.
@@ -127,6 +129,7 @@ pub(crate) struct SessionState {
     pub(super) next_request_id: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
     pub(super) waits: Mutex<LockWaits>,
+    pub(super) window: Mutex<CampaignWindow>,
     in_doubt: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
     pub(super) audit: Mutex<GrantAudit>,
@@ -136,6 +139,8 @@ pub(crate) struct SessionState {
     clock_check: Mutex<LedgerClockCheck>,
     /// Notified when the ledger session is open.
     opened_signal: (Mutex<()>, Condvar),
+    /// See [`SessionState::wake_on_open`].
+    woken_on_open: Mutex<Vec<Weak<WakeSignal>>>,
     identity: Mutex<SessionIdentity>,
     /// Set while renewals are failing or overdue.
     renewals_failing: AtomicBool,
@@ -227,6 +232,7 @@ impl SessionState {
             next_request_id: AtomicU64::new(u64::from(first_request_id).max(1)),
             pending: Mutex::default(),
             waits: Mutex::default(),
+            window: Mutex::default(),
             in_doubt: Mutex::default(),
             unconfirmed: Mutex::default(),
             audit: Mutex::default(),
@@ -234,6 +240,7 @@ impl SessionState {
             grants: Grants::new(session_ttl_ns),
             clock_check: Mutex::default(),
             opened_signal: Default::default(),
+            woken_on_open: Mutex::default(),
             identity: Mutex::new(SessionIdentity { takeover, ..SessionIdentity::default() }),
             renewals_failing: AtomicBool::new(false),
             has_orchestrator: AtomicBool::new(false),
@@ -649,7 +656,18 @@ impl SessionState {
         // the ID and blocking.
         drop(lock(&self.opened_signal.0));
         self.opened_signal.1.notify_all();
+        lock(&self.woken_on_open).iter().filter_map(Weak::upgrade).for_each(|wake| wake.raise());
         Ok(())
+    }
+
+    /// Returns the signal for a thread that registers under this session. It is raised whenever a
+    /// ledger session opens.
+    #[cfg(feature = "cluster")]
+    pub(crate) fn wake_on_open(&self) -> Arc<WakeSignal> {
+        let (wake, mut woken) = (Arc::default(), lock(&self.woken_on_open));
+        woken.retain(|wake| wake.strong_count() > 0);
+        woken.push(Arc::downgrade(&wake));
+        wake
     }
 
     /// Waits up to `timeout` for the ledger session to open. Returns whether it is open.

@@ -73,7 +73,7 @@ impl Session {
         acquire.open = self.state.begin_request(self.state.next_request_id.fetch_add(1, SeqCst));
         let request =
             Request { session: acquire.session, seq: 0, op: acquire.op(keys.clone(), None) };
-        let this = self.clone();
+        let (this, requester) = (self.clone(), acquire.requester);
         let on_probe = move |outcome: Result<Outcome>| {
             let inherited = outcome.as_ref().ok().and_then(|o| this.inherited_token(o));
             let must_wait = inherited.is_some() || wait_ms.is_some();
@@ -109,7 +109,7 @@ impl Session {
                 }
             }
         };
-        self.context.engine.submit(&request, Box::new(on_probe));
+        self.state.submit_for(requester, request, Box::new(on_probe));
     }
 
     /// Transfers an inherited lock to this session's own request, which is queued or in flight.

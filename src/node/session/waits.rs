@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::Session;
 use super::acquire::{AcquireCallback, AcquireId};
 use super::timeout_error::{describe_locks, timeout_error_for};
+use super::window::Requester;
 use crate::base::completion::exactly_once;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
@@ -121,7 +122,8 @@ impl Session {
         }
         let (this, granted) = (self.clone(), keys.clone());
         let done = Box::new(move |result| this.finish_attempt(id, attempt, &granted, result));
-        match self.start_request(attempt.request, keys, &options, false, remaining, done) {
+        match self.start_request(attempt.request, keys, &options, Requester::Host, remaining, done)
+        {
             // The wait ended before there was a request to cancel.
             Ok(_) if !lock(&self.state.waits).contains_key(&id) => _ = self.cancel(attempt.request),
             Ok(_) => {}

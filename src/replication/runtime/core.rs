@@ -183,7 +183,7 @@ impl ReplicationCore {
         options: &ReplicationOptions,
     ) -> Result<ReplicationCore> {
         let session = &node.session();
-        let wake: Arc<WakeSignal> = Arc::default();
+        let wake = session.state.wake_on_open();
         let raised = wake.clone();
         let ready: FeedReadyCallback = Arc::new(move || raised.raise());
         let (host, shard_host) = match hosts {

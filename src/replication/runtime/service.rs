@@ -202,6 +202,10 @@ impl NodeSubsystem for ReplicationService {
         self.core.not_ready()
     }
 
+    fn drain_changed(&self) {
+        self.core.wake.raise();
+    }
+
     fn drain(&self, deadline: &Deadline) -> Vec<String> {
         self.core.wait_for_switchovers(deadline.remaining())
     }

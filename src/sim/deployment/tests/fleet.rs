@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::machine::{Machine, Process};
-use super::{Deployment, SECOND, run};
+use super::{Deployment, SECOND, faults, run};
 use crate::base::sync::lock;
 use crate::base::{Result, thread};
 use crate::gate::Verdict;
@@ -35,10 +35,10 @@ struct Group {
 
 impl Group {
     /// Spreads groups and primaries evenly, so that each node shares groups with many others.
-    fn new(number: usize) -> Group {
-        let stride = number / NODES_PER_ZONE;
+    fn new(number: usize, nodes_per_zone: usize) -> Group {
+        let stride = number / nodes_per_zone;
         let zones = (number..number + ZONES).map(|zone| zone % ZONES);
-        let nodes = zones.map(|zone| node_name(zone, (number + zone * stride) % NODES_PER_ZONE));
+        let nodes = zones.map(|zone| node_name(zone, (number + zone * stride) % nodes_per_zone));
         let spec = GroupSpec::new(&format!("g{number}"), nodes);
         Group { spec, end: Mutex::default(), acknowledged_at: Mutex::default() }
     }
@@ -113,10 +113,31 @@ impl Deployment {
         let machine = Arc::new(Machine::new(name.leak(), &mut self.child_rng()));
         let (deployment, groups, own) = (self.clone(), groups.to_vec(), machine.clone());
         machine.new_process(self).spawn(move |process| {
-            let node = own.open_node(&deployment, process, true);
+            let node = own.open_node(&deployment, process, deployment.has_failsafe);
             serve(process, process.node.get_or_init(|| node), &groups);
         });
         machine
+    }
+
+    /// Starts the servers, and asks for `size` groups on them.
+    async fn start_fleet(
+        self: &Arc<Self>,
+        size: usize,
+        per_zone: usize,
+    ) -> (Vec<Arc<Group>>, Vec<Arc<Machine>>) {
+        *lock(&self.quiet_until) = Instant::now() + 3_600 * SECOND;
+        let groups = Vec::from_iter((0..size).map(|n| Arc::new(Group::new(n, per_zone))));
+        let names = (0..ZONES * per_zone).map(|n| node_name(n / per_zone, n % per_zone));
+        let machines = Vec::from_iter(names.map(|name| self.start_server(name, &groups)));
+        sleep(2 * SECOND).await;
+        for batch in groups.chunks(100).map(<[_]>::to_vec) {
+            self.operate(move |node| {
+                batch
+                    .iter()
+                    .try_for_each(|group| node.groups().create(group.spec.clone()).map(drop))
+            });
+        }
+        (groups, machines)
     }
 
     /// Returns the Raft operations and the network bytes of the next `SAMPLE`, per second.
@@ -138,7 +159,7 @@ impl Deployment {
 fn new_group_does_not_make_its_servers_register_again() {
     run(0, async move |deployment| {
         *lock(&deployment.quiet_until) = Instant::now() + 3_600 * SECOND;
-        let groups = [Arc::new(Group::new(0))];
+        let groups = [Arc::new(Group::new(0, NODES_PER_ZONE))];
         let spec = groups[0].spec.clone();
         let names = spec.replicas.clone();
         let machines =
@@ -164,19 +185,7 @@ fn new_group_does_not_make_its_servers_register_again() {
 fn fleet_survives_the_loss_of_a_zone() {
     let size = std::env::var("TENURE_GROUPS").map_or(60, |size| size.parse().unwrap());
     run(0, async move |deployment| {
-        *lock(&deployment.quiet_until) = Instant::now() + 3_600 * SECOND;
-        let groups: Vec<_> = (0..size).map(|number| Arc::new(Group::new(number))).collect();
-        let names = (0..ZONES * NODES_PER_ZONE)
-            .map(|index| node_name(index / NODES_PER_ZONE, index % NODES_PER_ZONE));
-        let machines = Vec::from_iter(names.map(|name| deployment.start_server(name, &groups)));
-        sleep(2 * SECOND).await;
-        for batch in groups.chunks(100).map(<[_]>::to_vec) {
-            deployment.operate(move |node| {
-                batch
-                    .iter()
-                    .try_for_each(|group| node.groups().create(group.spec.clone()).map(drop))
-            });
-        }
+        let (groups, machines) = deployment.start_fleet(size, NODES_PER_ZONE).await;
         let startup = time_to_write(&groups).await;
         sleep(3 * SECOND).await;
         let (operations, bytes) = deployment.traffic().await;
@@ -196,4 +205,54 @@ fn fleet_survives_the_loss_of_a_zone() {
         let extra = peak_operations.saturating_sub(operations) * SAMPLE.as_secs();
         assert!(extra <= 5 * size as u64, "retries multiply the load");
     });
+}
+
+#[test]
+fn server_registers_as_soon_as_its_session_is_open() {
+    run(0, async move |deployment| {
+        deployment.processes().for_each(|process| process.set_sync_time(SECOND / 50));
+        let groups = [Arc::new(Group::new(0, NODES_PER_ZONE))];
+        let name = &groups[0].spec.replicas[0];
+        let machine = deployment.start_server(name.clone(), &groups);
+        sleep(SECOND / 2).await;
+        let is_listed = |table: &ReplicationTable| table.nodes.contains_key(name);
+        let is_registered = deployment.read_ledger(|ledger| ledger.with_table(is_listed));
+        machine.kill(deployment, CrashDisk::kill_process);
+        assert_eq!(is_registered, Some(true));
+    });
+}
+
+/// Pauses the members of a fleet whose commits are slow. With `kills`, a server dies soon after.
+fn recovery_from_a_pause(seed: u64, kills: bool) {
+    let size = std::env::var("TENURE_GROUPS").map_or(1_000, |size| size.parse().unwrap());
+    run(seed, async move |deployment| {
+        let (groups, machines) = deployment.start_fleet(size, 4).await;
+        assert!(time_to_write(&groups).await.is_some(), "some groups never wrote");
+        // With syncs of 200 ms, an entry also waits for half of the sync in progress.
+        deployment.processes().for_each(|process| process.set_sync_time(SECOND * 3 / 10));
+        sleep(3 * SECOND).await;
+        deployment.members.iter().for_each(|member| deployment.inject(faults::PAUSE, member));
+        sleep(5 * SECOND).await;
+        deployment.processes().for_each(|process| process.tasks.resume());
+        if kills {
+            sleep(3 * SECOND).await;
+            machines[1].kill(deployment, CrashDisk::kill_process);
+        }
+        let recovery = time_to_write(&groups).await;
+        machines.iter().for_each(|machine| machine.kill(deployment, CrashDisk::kill_process));
+        println!("{size} groups write again after {recovery:?}");
+        assert!(recovery.is_some_and(|recovery| recovery <= 20 * SECOND));
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn fleet_on_slow_disks_recovers_from_a_pause() {
+    recovery_from_a_pause(2, false);
+}
+
+#[test]
+#[ignore = "slow"]
+fn fleet_with_failsafe_recovers_from_a_pause_and_a_kill() {
+    recovery_from_a_pause(0, true);
 }
