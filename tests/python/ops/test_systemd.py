@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import configparser
 import os
 import re
 import shutil
@@ -14,7 +15,7 @@ import pytest
 
 from cluster import free_address
 from paths import ROOT
-from shell import COMMAND
+from shell import COMMAND, tenure_command
 from waiting import LIMIT
 
 UNIT = ROOT / "deploy/tenure@.service"
@@ -40,11 +41,25 @@ def test_systemd_unit_is_valid_and_hardened():
 
 
 @pytest.mark.suite("integration")
-def test_member_notifies_systemd_of_readiness_liveness_and_shutdown(tmp_path):
+def test_unit_restarts_a_member_until_its_address_appears():
+    unit = configparser.ConfigParser(strict=False, interpolation=None)
+    unit.read(UNIT)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        listen = f"--listen=127.0.0.1:{taken.getsockname()[1]}"
+        status = tenure_command("node", "--dev", listen).returncode
+    assert str(status) not in ["0", *unit["Service"]["RestartPreventExitStatus"].split()]
+    assert unit["Service"]["Restart"] == "on-failure"
+    assert unit["Unit"]["StartLimitIntervalSec"] == "0"
+
+
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize("namespace", ["", "@"], ids=["path", "abstract"])
+def test_member_notifies_systemd_of_readiness_liveness_and_shutdown(tmp_path, namespace):
+    address = f"{namespace}{tmp_path}/notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(str(tmp_path / "notify"))
+        manager.bind(address.replace("@", "\0"))
         manager.settimeout(LIMIT)
-        environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "1000000"}
+        environment = {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": "1000000"}
         node = [*COMMAND, "node", "--dev", "--listen", free_address()]
         with subprocess.Popen(node, env={**os.environ, **environment}) as process:
             try:
