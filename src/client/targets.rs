@@ -24,8 +24,8 @@ struct MemberTarget {
 }
 
 impl MemberTarget {
-    fn peer(&mut self, net: &Net) -> Peer {
-        self.peer.get_or_insert_with(|| net.peer(None, vec![self.address.clone()])).clone()
+    fn peer(&mut self, net: &Net) -> &Peer {
+        self.peer.get_or_insert_with(|| net.peer(None, vec![self.address.clone()]))
     }
 }
 
@@ -58,8 +58,10 @@ impl MemberTargets {
 
     /// Returns the current target's ID and peer.
     pub fn current(&mut self, net: &Net) -> (TargetId, Peer) {
+        // A peer keeps its name resolved without connecting, so a failover does not need DNS.
+        self.all.iter_mut().for_each(|target| _ = target.peer(net));
         let target = &mut self.all[self.current];
-        (target.id, target.peer(net))
+        (target.id, target.peer(net).clone())
     }
 
     pub fn current_id(&self) -> TargetId {
@@ -69,7 +71,7 @@ impl MemberTargets {
     /// Returns the peer for `address`, adding the address if it is new.
     pub fn peer(&mut self, net: &Net, address: &str) -> Peer {
         let index = self.add(address.to_owned());
-        self.all[index].peer(net)
+        self.all[index].peer(net).clone()
     }
 
     /// Fails over to the next address if `target` is still current. If several requests to one

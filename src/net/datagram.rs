@@ -43,8 +43,40 @@ pub trait Datagrams: Send + Sync + 'static {
 
 /// DNS cache entry.
 struct HostLookup {
-    address: Option<SocketAddr>,
+    records: Vec<SocketAddr>,
     next: Instant,
+}
+
+#[derive(Default)]
+struct HostLookups {
+    by_name: HashMap<String, HostLookup>,
+    /// For the records of the names that have several: when a datagram last came from each.
+    heard_at: HashMap<SocketAddr, Option<Instant>>,
+}
+
+impl HostLookups {
+    /// A peer may listen on only one of its name's records, such as the IPv4 one, and a datagram to
+    /// another is lost without a trace. The peer's own datagrams show which record it is.
+    fn choose(&self, name: &str) -> Option<SocketAddr> {
+        let records = self.by_name.get(name)?.records.iter().rev().copied();
+        records.max_by_key(|record| self.heard_at.get(record).copied().flatten())
+    }
+
+    /// Stores the result of a lookup. If it is empty, the previous records stay.
+    fn update(&mut self, name: &str, records: Vec<SocketAddr>) {
+        let Some(lookup) = self.by_name.get_mut(name) else { return };
+        lookup.next = now() + LOOKUP_INTERVAL;
+        if records.is_empty() {
+            return;
+        }
+        for old in lookup.records.iter().filter(|old| !records.contains(old)) {
+            self.heard_at.remove(old);
+        }
+        if records.len() > 1 {
+            records.iter().for_each(|record| _ = self.heard_at.entry(*record).or_default());
+        }
+        lookup.records = records;
+    }
 }
 
 /// A UDP socket. Its descriptor is 3 or higher, and is closed on exec and in forked children.
@@ -54,14 +86,18 @@ pub struct UdpDatagrams {
     socket: UdpSocket,
     bound: SocketAddr,
     runtime: Handle,
-    lookups: Arc<Mutex<HashMap<String, HostLookup>>>,
+    lookups: Arc<Mutex<HostLookups>>,
 }
 
 /// Converts `address` to the address family of a socket bound to `bound`, if possible.
 fn reachable(bound: SocketAddr, address: SocketAddr) -> Option<SocketAddr> {
     match (bound.ip(), address.ip()) {
-        (IpAddr::V6(_), IpAddr::V4(ip)) => Some((ip.to_ipv6_mapped(), address.port()).into()),
-        (IpAddr::V4(_), IpAddr::V6(_)) => None,
+        (IpAddr::V6(own), IpAddr::V4(ip))
+            if own.is_unspecified() || own.to_ipv4_mapped().is_some() =>
+        {
+            Some((ip.to_ipv6_mapped(), address.port()).into())
+        }
+        (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => None,
         _ => Some(address),
     }
 }
@@ -98,14 +134,14 @@ impl UdpDatagrams {
             return reachable(self.bound, address);
         }
         let mut lookups = lock(&self.lookups);
-        let known = lookups.get(address).map(|lookup| (lookup.address, lookup.next));
-        let resolved = known.and_then(|(resolved, _)| resolved);
-        if known.is_none_or(|(_, next)| next <= now()) {
-            if lookups.len() >= LOOKUPS_MAX {
-                lookups.clear();
+        let resolved = lookups.choose(address);
+        if lookups.by_name.get(address).is_none_or(|lookup| lookup.next <= now()) {
+            if lookups.by_name.len() >= LOOKUPS_MAX {
+                *lookups = HostLookups::default();
             }
             let next = now() + LOOKUP_TIMEOUT;
-            lookups.insert(address.to_owned(), HostLookup { address: resolved, next });
+            let unknown = HostLookup { records: Vec::new(), next };
+            lookups.by_name.entry(address.to_owned()).or_insert(unknown).next = next;
             self.start_lookup(address.to_owned());
         }
         resolved
@@ -115,11 +151,8 @@ impl UdpDatagrams {
         let (lookups, bound) = (self.lookups.clone(), self.bound);
         drop(task::spawn_on(&self.runtime, async move {
             let records = tokio::net::lookup_host(&address).await;
-            let resolved = records.into_iter().flatten().find_map(|at| reachable(bound, at));
-            if let Some(lookup) = lock(&lookups).get_mut(&address) {
-                lookup.address = resolved.or(lookup.address);
-                lookup.next = now() + LOOKUP_INTERVAL;
-            }
+            let records = records.into_iter().flatten().filter_map(|at| reachable(bound, at));
+            lock(&lookups).update(&address, records.collect());
         }));
     }
 }
@@ -137,7 +170,11 @@ impl Datagrams for UdpDatagrams {
     }
 
     fn try_receive(&self, buffer: &mut [u8]) -> Option<usize> {
-        self.socket.try_recv(buffer).ok()
+        let (length, source) = self.socket.try_recv_from(buffer).ok()?;
+        if let Some(heard_at) = lock(&self.lookups).heard_at.get_mut(&source) {
+            *heard_at = Some(now());
+        }
+        Some(length)
     }
 
     fn readable(&self) -> TransportFuture<'_, ()> {
@@ -262,6 +299,22 @@ mod tests {
         assert!(bind(&port).is_err(), "the port is in use");
         drop(a);
         assert!(bind(&port).is_ok());
+    }
+
+    #[tokio::test]
+    async fn record_on_which_the_peer_listens_is_learned_from_its_datagrams() {
+        let bind = || UdpDatagrams::bind("127.0.0.1:0", &Handle::current()).unwrap();
+        let (sender, peer, other) = (bind(), bind(), bind());
+        {
+            let mut lookups = lock(&sender.lookups);
+            let unknown = HostLookup { records: Vec::new(), next: now() };
+            lookups.by_name.insert("name".to_owned(), unknown);
+            lookups.update("name", vec![other.bound, peer.bound]);
+            lookups.by_name.get_mut("name").unwrap().next += Duration::from_secs(3_600);
+        }
+        assert_arrives(&sender, &other, "name").await;
+        assert_arrives(&peer, &sender, &sender.address()).await;
+        assert_arrives(&sender, &peer, "name").await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@
 //! | `budget` | memory budget shared by all client connections |
 //! | `connection`, `driver` | a single connection: requests, responses and events |
 //! | `peer` | outgoing connections to one process, one per traffic class |
+//! | `names` | the DNS records of a peer, which outlast an outage of DNS |
 //! | `servers` | a second endpoint, for connections between database servers |
 //! | `datagram`, `seal` | datagram transport and encryption |
 //! | `transport`, `socket` | byte streams over TCP or a simulated network |
@@ -38,6 +39,7 @@ pub mod frame;
 mod handshake;
 mod health;
 mod hello;
+mod names;
 mod peer;
 mod peer_certificates;
 mod protocol_check;
@@ -92,7 +94,7 @@ pub use peer_certificates::ClientCertificate;
 pub use seal::{DatagramSealer, ENVELOPE};
 pub use secret::Secret;
 pub use socket::TcpOptions;
-pub use tls::{Tls, TlsFiles, TlsOwner, certified_name};
+pub use tls::{Tls, TlsFiles, TlsOwner, certified_name, parse_private_key};
 pub use transport::{Duplex, InputWatch, Tcp, Transport, TransportListener};
 pub(crate) use trust::EXPIRY_WARNING_S;
 pub use trust::{CertificateUsage, ChainExpiry, ChainLink, check_external_chain};

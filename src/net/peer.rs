@@ -25,15 +25,12 @@ use crate::base::{Error, NodeId, Result, Status, task};
 use super::breaker::CircuitBreaker;
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError};
-use super::hello::{ConnectionClass, Party};
+use super::hello::{ConnectionClass, ConnectionRejectionReason, Party};
+use super::names::{LOOKUP_TIMEOUT, PeerAddress};
 use super::{NetCore, Tls, TransportSecurity, now};
 
 /// Grace period for in-flight requests on a connection that was replaced because of its age.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// DNS lookup timeout. A resolver waits 5 s before it retries an unresponsive server, so this
-/// timeout allows for several retries.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A link is idle after this long without a call. Idle links are redialled less often.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
@@ -70,7 +67,13 @@ impl LinkState {
 
 struct PeerTarget {
     node: Option<NodeId>,
-    addresses: Vec<String>,
+    addresses: Vec<PeerAddress>,
+}
+
+impl PeerTarget {
+    fn describe_addresses(&self) -> String {
+        Vec::from_iter(self.addresses.iter().map(|address| address.text.as_str())).join(", ")
+    }
 }
 
 struct ReconnectingLink {
@@ -132,7 +135,7 @@ impl PeerCore {
     /// by its addresses instead.
     pub fn unreachable_name(&self) -> Option<String> {
         let name = || self.target.node.as_ref().map(|node| node.as_str().to_owned());
-        self.open_breaker().map(|_| name().unwrap_or_else(|| self.target.addresses.join(",")))
+        self.open_breaker().map(|_| name().unwrap_or_else(|| self.target.describe_addresses()))
     }
 }
 
@@ -171,19 +174,16 @@ pub struct Peer(pub(super) Arc<PeerCore>);
 
 impl fmt::Debug for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Peer({:?} at {:?})", self.0.target.node, self.addresses())
+        write!(f, "Peer({:?} at {})", self.0.target.node, self.0.target.describe_addresses())
     }
 }
 
 impl Peer {
     pub(super) fn new(shared: Arc<NetCore>, node: Option<NodeId>, addresses: Vec<String>) -> Peer {
+        let known = |address| PeerAddress::new(address, &shared.transport, &shared.runtime);
+        let addresses = addresses.into_iter().map(known).collect();
         let target = Arc::new(PeerTarget { node, addresses });
         Peer(Arc::new(PeerCore { shared, target, links: Default::default() }))
-    }
-
-    /// Returns the peer's addresses, which are dialled in rotation.
-    pub fn addresses(&self) -> &[String] {
-        &self.0.target.addresses
     }
 
     fn link(&self, class: ConnectionClass) -> &Arc<ReconnectingLink> {
@@ -276,7 +276,7 @@ impl Peer {
                     Status::Unavailable,
                     format!(
                         "cannot connect to {} within {} ms",
-                        self.addresses().join(", "),
+                        self.0.target.describe_addresses(),
                         limit.as_millis()
                     ),
                 ));
@@ -328,7 +328,7 @@ impl LinkTask {
             return Err(Error::new(Status::Unavailable, "the peer has no address").into());
         };
         let settings = &shared.settings;
-        let lookup = shared.transport.resolve(address);
+        let (lookup, address) = (address.resolve(), &address.text);
         let step_name = format!("the DNS lookup of {address}");
         let mut resolved = self.slow_step(&step_name, LOOKUP_TIMEOUT, lookup).await??;
         // Start with a different DNS record after each failure. Otherwise the link could get stuck
@@ -406,6 +406,7 @@ impl LinkTask {
                 return;
             }
             let renewal = OptionFuture::from(shared.tls().map(Tls::renewal));
+            let reloads = shared.tls().map(Tls::reload_count);
             match self.attempt(address_index).await {
                 Ok(connection) => {
                     self.publish(LinkState::Up(connection.clone()));
@@ -433,6 +434,14 @@ impl LinkTask {
                     } else {
                         0
                     };
+                }
+                // The files may have been renewed since they were last read. Callers then do not
+                // see the refusal, which would end their waits.
+                Err(HandshakeError::Rejected(rejection))
+                    if rejection.reason == ConnectionRejectionReason::Certificate
+                        && shared.tls().map(Tls::reload_after_refusal) != reloads =>
+                {
+                    continue;
                 }
                 Err(error) => {
                     failures = failures.saturating_add(1);

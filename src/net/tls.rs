@@ -10,6 +10,7 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use rustls::client::Resumption;
@@ -33,6 +34,8 @@ use super::verifier::ChainVerifier;
 /// Maximum size of each file, in bytes.
 const FILE_MAX: u64 = 1 << 20;
 const ALPN: &[u8] = b"tenure/1";
+const UNSUPPORTED_KEY: &str = "the private key is invalid or unsupported; use ECDSA with P-256 or \
+                               P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 /// Paths of the certificate files, in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +140,8 @@ pub struct Tls {
     /// serializes reloads.
     stamps: Mutex<Option<Vec<Option<FileStamp>>>>,
     reload_error: Mutex<Option<Error>>,
+    /// Number of reloads that have applied all files.
+    reloads: AtomicU64,
 }
 
 impl fmt::Debug for Tls {
@@ -240,13 +245,27 @@ pub fn certified_name(path: &Path) -> Result<NodeId> {
     name.map_err(|error| invalid(path, error.message()))
 }
 
+/// Parses a private key of a type that TLS can use here.
+///
+/// # Errors
+/// The cause, which never quotes the file, so that no key material can end up in a log.
+pub fn parse_private_key(pem: &[u8]) -> std::result::Result<PrivateKeyDer<'static>, &'static str> {
+    match PrivateKeyDer::from_pem_slice(pem) {
+        Ok(key) if any_supported_type(&key).is_ok() => Ok(key),
+        // PKCS #8 has this word in its label, and the older formats have it in a header.
+        _ if String::from_utf8_lossy(pem).contains("ENCRYPTED") => {
+            Err("the private key is encrypted; decrypt it with `openssl pkey`")
+        }
+        Ok(_) => Err(UNSUPPORTED_KEY),
+        Err(_) => Err("the file contains no PEM private key"),
+    }
+}
+
 fn load_key(files: &TlsFiles) -> Result<Arc<CertifiedKey>> {
     let chain = load_certificates(&files.certificate)?;
-    // Omit the underlying error, so that no key material can end up in a log.
-    let key = PrivateKeyDer::from_pem_slice(&read(&files.key, Protection::Secret)?)
-        .map_err(|_| invalid(&files.key, "the file contains no PEM private key"))?;
-    let signer = any_supported_type(&key)
-        .map_err(|_| invalid(&files.key, "the private key is invalid or unsupported"))?;
+    let key = parse_private_key(&read(&files.key, Protection::Secret)?)
+        .map_err(|cause| invalid(&files.key, cause))?;
+    let signer = any_supported_type(&key).map_err(|_| invalid(&files.key, UNSUPPORTED_KEY))?;
     let key = CertifiedKey::new(chain, signer);
     key.keys_match().map_err(|error| match error {
         rustls::Error::InvalidCertificate(cause) => {
@@ -311,13 +330,32 @@ impl Tls {
         let stamps = Mutex::new(Some(files.stamps()));
         let loaded = configure(&files, &owner, &clock, load_key(&files)?, load_revoked(&files)?)?;
         let loaded = watch::Sender::new(loaded);
-        Ok(Tls { files, owner, clock, loaded, stamps, reload_error: Mutex::default() })
+        Ok(Tls {
+            files,
+            owner,
+            clock,
+            loaded,
+            stamps,
+            reload_error: Mutex::default(),
+            reloads: AtomicU64::new(0),
+        })
     }
 
     /// Calls [`Tls::reload`] if a file has changed, or if the last reload was incomplete.
     pub(super) fn reload_if_changed(&self) -> Option<CaRemoval> {
         let loaded = self.stamps.try_lock().ok()?.clone();
         if loaded == Some(self.files.stamps()) { None } else { self.reload(None) }
+    }
+
+    pub(super) fn reload_count(&self) -> u64 {
+        self.reloads.load(SeqCst)
+    }
+
+    /// Reloads changed files, and returns the [`Tls::reload_count`]. The removal of a CA needs a
+    /// second read, and is left to the periodic reload.
+    pub(super) fn reload_after_refusal(&self) -> u64 {
+        self.reload_if_changed();
+        self.reload_count()
     }
 
     /// Reloads the files, and logs the outcome. If they remove a CA, applies only the revocations,
@@ -335,6 +373,7 @@ impl Tls {
         }
         self.loaded.send_replace(loaded);
         *loaded_stamps = error.is_none().then_some(stamps);
+        self.reloads.fetch_add(error.is_none().into(), SeqCst);
         let is_new = std::mem::replace(&mut *lock(&self.reload_error), error.clone()) != error;
         match error {
             None => tracing::info!("reloaded the TLS files"),

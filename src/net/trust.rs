@@ -77,6 +77,11 @@ impl CertificateUsage {
                 "a certificate in the chain is not valid for another {} s; check the clocks",
                 not_before.as_secs().saturating_sub(time.as_secs())
             ),
+            UnsupportedSignatureAlgorithmContext(_)
+            | UnsupportedSignatureAlgorithmForPublicKeyContext(_) => "a certificate in the chain \
+                 has an unsupported signature algorithm; sign with ECDSA (P-256 or P-384, with \
+                 SHA-256 or SHA-384), Ed25519, or RSA (with SHA-256, SHA-384 or SHA-512)"
+                .to_owned(),
             _ => format!("the certificate chain is invalid: {error}"),
         }
     }

@@ -78,7 +78,7 @@ pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 pub(crate) use crate::net::EXPIRY_WARNING_S;
 #[cfg(feature = "cluster")]
 #[doc(hidden)]
-pub use crate::net::{CertificateUsage, ChainExpiry, check_external_chain};
+pub use crate::net::{CertificateUsage, ChainExpiry, check_external_chain, parse_private_key};
 #[cfg(feature = "cluster")]
 pub use crate::net::{ChainLink, ClientCertificate, MemberHealth, SecurityMode};
 pub use clocks::ClockStatus;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
-use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain};
+use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain, parse_private_key};
 use tokio_rustls::TlsAcceptor;
 
 const MAX_PASSWORD_BYTES: usize = 4096;
@@ -55,7 +55,7 @@ pub fn read_certificate(certificate: &Path, key: &Path) -> Result<ListenerCertif
         let config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
             .with_no_client_auth()
-            .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&secret)?)?;
+            .with_single_cert(chain, parse_private_key(&secret)?)?;
         Ok(ListenerCertificate { acceptor: Arc::new(config).into(), expiry })
     };
     configure().map_err(|error| {

@@ -159,6 +159,9 @@ pub(crate) fn maintain(core: &Arc<MemberCore>) {
         "" => is_searching || !core.is_voter(core.raft_id),
         _ => members.iter().any(|member| member.name == name && member.address == address),
     });
+    for member in members.iter().filter(|member| member.name != core.me.name) {
+        core.transport.prepare(&member.name, &member.address);
+    }
     if matches!(core.role(), RaftRole::Leader { .. })
         && core.is_bootstrapped()
         && core.recorded_members() != members

@@ -235,6 +235,10 @@ impl PeerTransport for PeerNetwork {
         Box::pin(async move { net.resolve(&address).await })
     }
 
+    fn prepare(&self, name: &str, address: &str) {
+        drop(self.peer(name, address));
+    }
+
     fn retain(&self, is_needed: &dyn Fn(&str, &str) -> bool) {
         lock(&self.peers).retain(|(name, address), _| is_needed(name, address));
     }

@@ -40,6 +40,11 @@ pub trait PeerTransport: Send + Sync {
         Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
     }
 
+    /// Resolves a member's address ahead of the first call, which may come when DNS is down.
+    fn prepare(&self, name: &str, address: &str) {
+        let _ = (name, address);
+    }
+
     /// Stops connecting to every destination whose name and address do not satisfy `is_needed`.
     /// Requests in flight are unaffected.
     fn retain(&self, is_needed: &dyn Fn(&str, &str) -> bool) {

@@ -208,15 +208,24 @@ fn same_seed_gives_the_same_run() {
     assert_ne!(runs[0].0, runs[1].0);
 }
 
-/// A transport whose first DNS lookup takes the given time, as when a name server is down.
-struct SlowResolver(Arc<dyn Transport>, Mutex<Duration>);
+/// The time that a DNS lookup takes, and the record that it finds.
+type DnsAnswer = (Duration, Option<&'static str>);
 
-impl Transport for SlowResolver {
-    fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
+/// A transport whose lookups get the answer that is set when they start.
+struct ScriptedResolver(Arc<dyn Transport>, Mutex<DnsAnswer>);
+
+impl ScriptedResolver {
+    fn answer(&self, answer: DnsAnswer) {
+        *self.1.lock().unwrap() = answer;
+    }
+}
+
+impl Transport for ScriptedResolver {
+    fn resolve<'a>(&'a self, _: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
         Box::pin(async move {
-            let delay = std::mem::take(&mut *self.1.lock().unwrap());
+            let (delay, record) = *self.1.lock().unwrap();
             sleep(delay).await;
-            self.0.resolve(address).await
+            record.map(|record| vec![record.to_owned()]).ok_or(Status::Unavailable.into())
         })
     }
 
@@ -240,20 +249,49 @@ impl Transport for SlowResolver {
     }
 }
 
+fn with_resolver(pair: &ConnectedPair, answer: DnsAnswer) -> (Arc<ScriptedResolver>, NetProcess) {
+    let dns = Arc::new(ScriptedResolver(pair.network.host("c"), Mutex::new(answer)));
+    (dns.clone(), NetProcessBuilder { transport: dns, ..process_on(&pair.network, "c") }.build())
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_dns_lookup_is_reported_and_still_connects() {
     // The second lookup outlasts the link's timeout.
     for (lookup_s, wait_s) in [(5, 4), (86_400, 29)] {
         let pair = two_hosts();
-        let transport =
-            Arc::new(SlowResolver(pair.network.host("c"), Mutex::new(lookup_s * SECOND)));
-        let process = NetProcessBuilder { transport, ..process_on(&pair.network, "c") }.build();
+        let (dns, process) = with_resolver(&pair, (lookup_s * SECOND, Some("b:1")));
         let peer = process.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
         let error = peer.connection(ConnectionClass::Control, 4 * SECOND).await.unwrap_err();
         assert!(error.message().contains("DNS lookup of b:1"), "{error}");
+        dns.answer((Duration::ZERO, Some("b:1")));
         sleep(wait_s * SECOND).await;
         peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_connection_uses_the_last_records_while_dns_fails_or_hangs() {
+    for failure_time in [Duration::ZERO, 86_400 * SECOND] {
+        let pair = two_hosts();
+        let (dns, process) = with_resolver(&pair, (Duration::ZERO, Some("a:9")));
+        let peer = process.net.peer(Some(id("b")), vec!["name:1".to_owned()]);
+        sleep(SECOND).await;
+        dns.answer((Duration::ZERO, Some("b:1")));
+        sleep(60 * SECOND).await;
+        dns.answer((failure_time, None));
+        sleep(3_600 * SECOND).await;
+        peer.connection(ConnectionClass::Control, SECOND / 10).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_uses_a_changed_record_at_once() {
+    let pair = two_hosts();
+    let (dns, process) = with_resolver(&pair, (Duration::ZERO, Some("a:9")));
+    let peer = process.net.peer(Some(id("b")), vec!["name:1".to_owned()]);
+    sleep(SECOND).await;
+    dns.answer((SECOND / 100, Some("b:1")));
+    peer.connection(ConnectionClass::Control, SECOND / 10).await.unwrap();
 }
 
 pub fn certificate_authority() -> CertifiedIssuer<'static, KeyPair> {

@@ -86,7 +86,10 @@ class ServiceCluster(Cluster):
         (self.root / "hosts").write_text("".join(lines))
 
     def prefix(self, name: str) -> Sequence[str]:
-        script = f'mount --bind {self.root}/hosts /etc/hosts && exec "$@"'
+        # No lookup may reach this machine's name server.
+        (self.root / "nsswitch.conf").write_text("hosts: files\n")
+        mounts = [f"mount --bind {self.root}/{f} /etc/{f}" for f in ("hosts", "nsswitch.conf")]
+        script = " && ".join([*mounts, 'exec "$@"'])
         return ("unshare", "--mount", "sh", "-c", script, "sh")
 
 
@@ -124,3 +127,27 @@ def test_one_dns_name_serves_bootstrap_moves_and_clients(tmp_path: Path, adverti
         cluster[0].signal(signal.SIGSTOP)
         with client_process(cluster, "other", connect=service, **common) as client:
             assert acquired(client, "other") > token
+
+
+@pytest.mark.suite("faults")
+@pytest.mark.skipif(os.geteuid() != 0, reason="a private hosts file needs root")
+def test_cluster_replaces_its_leader_while_no_name_resolves(tmp_path: Path) -> None:
+    port = 20_000 + os.getpid() % 10_000
+    ips = {f"n{i}": f"127.35.3.{i + 1}" for i in range(3)}
+    peers = {name: f"{name}.test:{port}" for name in ips}
+    with ServiceCluster(tmp_path, 0, peers=peers, insecure=True, **PATIENT) as cluster:
+        cluster.publish({f"{name}.test": [ip] for name, ip in ips.items()})
+        cluster.members = [
+            cluster.start_member(name, f"{ip}:{port}", advertise=peers[name])
+            for name, ip in ips.items()
+        ]
+        leader = cluster.leader()
+        settings = {"connect": peers[f"n{leader}"], "insecure": True, **PATIENT}
+        with client_process(cluster, "client", **settings) as client:
+            token = acquired(client, "before")
+            wait_until(lambda: len(client.view()["members"]) == 3, "the client knows the members")
+            cluster.converged()
+            acquired(client, "meanwhile")
+            cluster.publish({})
+            cluster.kill(leader)
+            assert acquired(client, "after") > token

@@ -24,7 +24,7 @@ from failsafe_group import (
 from model_group import poll
 
 import tenure
-from certs import CertificateAuthority, TlsCluster
+from certs import CertificateAuthority, TlsCluster, openssl
 from cluster import Cluster, free_address
 from programs import Program
 from sentinelserver import SentinelServer
@@ -146,7 +146,33 @@ def stranger(ca, **options):
     return CertificateAuthority(ca.root / "stranger", **options)
 
 
+def encrypted_key(ca, *options):
+    files, encrypted = ca.member("a"), ca.root / "encrypted.key"
+    openssl(
+        "pkey",
+        "-aes128",
+        "-passout",
+        "pass:secret",
+        *options,
+        "-in",
+        files["tls_key"],
+        "-out",
+        str(encrypted),
+    )
+    return {**files, "tls_key": encrypted}
+
+
+def signed_with_sha512(ca):
+    files, signed = ca.member("a"), ca.root / "sha512.pem"
+    issuer = ("-CA", str(ca.certificate), "-CAkey", str(ca.certificate.with_suffix(".key")))
+    openssl("x509", "-sha512", *issuer, "-in", files["tls_cert"], "-out", str(signed))
+    return {**files, "tls_cert": signed}
+
+
 FAULTS = {
+    "encrypted-key": (encrypted_key, "the private key is encrypted"),
+    "old-encrypted-key": (lambda ca: encrypted_key(ca, "-traditional"), "key is encrypted"),
+    "sha512": (signed_with_sha512, "unsupported signature algorithm"),
     "other-ca": (
         lambda ca: {**stranger(ca).member("a"), "tls_ca": ca.anchor},
         "not signed by a CA",
@@ -181,6 +207,19 @@ def test_faulty_files_are_rejected_on_reload_and_at_startup(member, fault):
     assert (restart.returncode, cause in restart.stderr) == (1, True), restart
 
 
+def test_renewed_client_is_never_refused_for_its_old_certificate(member):
+    files = member.ca.client("db")
+    old = shutil.copytree(member.ca.root, member.ca.root.with_name("old"))
+    with member.client(files) as client:
+        member.ca.client("db")
+        member.files["tls_revoked"].write_text(fingerprint(old / "client-db.pem"))
+        member.reload()
+        stale = {name: old / Path(path).name for name, path in files.items()}
+        with tenure.connect(member.address, node_id="db", **stale) as other:
+            wait_for_refusal(other)
+        client.acquire("k", timeout=LIMIT).release()
+
+
 def test_client_needs_server_usage_only_if_it_listens(member):
     files = member.ca.client("db", usage="clientAuth")
     with member.client(files), pytest.raises(tenure.errors.RefusedError, match="serverAuth"):
@@ -205,7 +244,8 @@ def test_other_listeners_verify_their_certificates(tmp_path, server):
             chain.write(ca.anchor.read_text())
         return files
 
-    faults = [FAULTS[name] for name in ("expired", "expired-intermediate", "future", "client-only")]
+    names = ("expired", "expired-intermediate", "future", "client-only", "encrypted-key")
+    faults = [FAULTS[name] for name in names]
     for make, cause in [*faults, (wrong_issuer, "not signed by")]:
         result = tenure_command(program=listener_command(server, make(ca)))
         assert (result.returncode, cause in result.stderr) == (1, True), result

@@ -7,11 +7,11 @@ use std::time::SystemTime;
 use pgwire::api::auth::sasl::scram::ScramServerAuth;
 use pgwire::tokio::TlsAcceptor;
 use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
 use tenure::base::sync::lock;
-use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain};
+use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain, parse_private_key};
 
 /// ALPN protocol name.
 const ALPN_PROTOCOL: &[u8] = b"postgresql";
@@ -96,8 +96,8 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let chain = chain.map_err(|e| load_error(certificate, &e))?;
     let expiry = check_external_chain(&chain, CertificateUsage::Server)
         .map_err(|e| load_error(certificate, &e))?;
-    let secret = PrivateKeyDer::from_pem_slice(&read(key, Protection::Secret)?)
-        .map_err(|e| load_error(key, &e))?;
+    let secret =
+        parse_private_key(&read(key, Protection::Secret)?).map_err(|e| load_error(key, &e))?;
     let mut scram = ScramServerAuth::new();
     // RFC 5929 defines no channel binding for a certificate with an Ed25519 signature. libpq fails
     // if the server offers channel binding with such a certificate.
