@@ -104,6 +104,7 @@ for group in "$@"; do
       need_command nft nftables
       need_command strace strace
       need_command mkfs.ext4 e2fsprogs
+      need_command mkfs.btrfs btrfs-progs
       ;;
     browser)
       need_command chromium chromium

@@ -14,11 +14,27 @@ use crate::base::{Rng, SeededRng};
 
 /// Sector size, in bytes. Sector writes are atomic under power loss.
 const SECTOR: usize = 512;
+/// The unit in which a failed write or extension takes effect, as on a small ext4 volume.
+const BLOCK: u64 = 1024;
 
 #[derive(Debug, Clone)]
 enum FileChange {
     Write(u64, Vec<u8>),
     Length(u64),
+}
+
+impl FileChange {
+    /// Returns the part of the change that lies before the offset `limit`, if any. `len` is the
+    /// file's length.
+    fn before(self, limit: u64, len: u64) -> Option<FileChange> {
+        match self {
+            FileChange::Write(at, mut data) => {
+                data.truncate(limit.saturating_sub(at) as usize);
+                (!data.is_empty()).then_some(FileChange::Write(at, data))
+            }
+            FileChange::Length(_) => (limit > len).then_some(FileChange::Length(limit)),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -79,8 +95,9 @@ pub enum DiskFault {
     /// Power fails during the operation. The operation may or may not take effect. All later
     /// operations fail.
     PowerCut,
-    /// The operation fails with this errno. A failed sync also discards the data that it should
-    /// have persisted.
+    /// The operation fails with this errno. A failed write or extension may take effect in part,
+    /// and a change of the directory may take effect despite `EIO`. A failed sync discards the data
+    /// that it should have persisted.
     Errno(i32),
 }
 
@@ -352,11 +369,12 @@ impl CrashDisk {
 
     fn change_directory(&self, change: DirectoryChange) -> io::Result<()> {
         let mut s = self.state();
-        if let Some(errno) = CrashDisk::begin_operation(&mut s)? {
-            return Err(io::Error::from_raw_os_error(errno));
+        let errno = CrashDisk::begin_operation(&mut s)?;
+        if errno.is_none_or(|errno| errno == libc::EIO && s.rng.below(2) == 0) {
+            apply_directory_change(&mut s.names, &change);
+            s.pending_names.push(change);
         }
-        apply_directory_change(&mut s.names, &change);
-        s.pending_names.push(change);
+        errno.map_or(Ok(()), |errno| Err(io::Error::from_raw_os_error(errno)))?;
         CrashDisk::finish_operation(&s)
     }
 }
@@ -431,20 +449,30 @@ impl CrashFile {
     fn apply(&self, change: FileChange) -> io::Result<()> {
         let used = self.disk.used();
         let mut s = self.disk.state();
-        if let Some(errno) = CrashDisk::begin_operation(&mut s)? {
-            return Err(io::Error::from_raw_os_error(errno));
-        }
+        let fault = CrashDisk::begin_operation(&mut s)?;
         let len = s.inodes[self.inode].current.len() as u64;
-        let end = match &change {
-            FileChange::Write(at, data) => at + data.len() as u64,
-            FileChange::Length(end) => *end,
+        let (start, end) = match &change {
+            FileChange::Write(at, data) => (*at, at + data.len() as u64),
+            FileChange::Length(end) => (len.min(*end), *end),
         };
-        if used + end.saturating_sub(len) > s.capacity {
-            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        let is_full = used + end.saturating_sub(len) > s.capacity;
+        let failure = match fault {
+            Some(errno) => Some((errno, start + s.rng.below((end - start).max(1)))),
+            None => is_full.then_some((libc::ENOSPC, end.saturating_sub(1))),
+        };
+        let applied = match failure {
+            Some((_, reached)) => {
+                let reached = reached.min(len.saturating_add(s.capacity.saturating_sub(used)));
+                change.before(reached - reached % BLOCK, len)
+            }
+            None => Some(change),
+        };
+        if let Some(change) = applied {
+            let inode = &mut s.inodes[self.inode];
+            Inode::apply(&mut inode.current, &change);
+            inode.pending.push(change);
         }
-        let inode = &mut s.inodes[self.inode];
-        Inode::apply(&mut inode.current, &change);
-        inode.pending.push(change);
+        failure.map_or(Ok(()), |(errno, _)| Err(io::Error::from_raw_os_error(errno)))?;
         CrashDisk::finish_operation(&s)
     }
 }

@@ -47,8 +47,14 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Truncates or extends the file. New bytes read as zero.
     ///
     /// # Errors
-    /// Any OS error.
+    /// Any OS error. The file may have grown by any part of the difference.
     fn set_len(&self, len: u64) -> io::Result<()>;
+
+    /// Returns whether overwriting this file needs free space, whereas a new file would be
+    /// overwritten in place.
+    fn is_needlessly_copied(&self) -> bool {
+        false
+    }
 
     /// Makes all earlier writes and the file size durable (`fdatasync`).
     ///
@@ -227,7 +233,10 @@ impl Disk for OsDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OsFile(Descriptor::new(self.file(name, libc::O_CREAT | libc::O_EXCL)?)?)))
+        let file = self.file(name, libc::O_CREAT | libc::O_EXCL)?;
+        // The log relies on overwriting its segments even if the disk is full.
+        platform::disable_copy_on_write(&file);
+        Ok(Arc::new(OsFile(Descriptor::new(file)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -297,6 +306,10 @@ impl DiskFile for OsFile {
             return Ok(());
         }
         file.set_len(len)
+    }
+
+    fn is_needlessly_copied(&self) -> bool {
+        self.0.get().is_ok_and(platform::has_optional_copy_on_write)
     }
 
     fn sync(&self) -> io::Result<()> {

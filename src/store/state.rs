@@ -28,6 +28,8 @@ const DISK_ID: &str = "disk_id";
 const RELEASE: &str = "release";
 /// redb cache size, in bytes. redb's default is a gigabyte.
 const CACHE_BYTES: usize = 2 << 20;
+/// The size of a redb page, which is part of its file format.
+const PAGE_BYTES: u64 = 4096;
 /// Maximum size of the snapshot manifest, in bytes, including the envelope header.
 const MANIFEST_CAP: usize = 256;
 
@@ -47,7 +49,10 @@ struct RedbBackend(Arc<dyn DiskFile>);
 
 impl StorageBackend for RedbBackend {
     fn len(&self) -> io::Result<u64> {
-        self.0.len()
+        // A failed `set_len` may have extended the file by part of a page, which redb would reject
+        // as corruption. It accepts whole pages that it has not asked for.
+        let len = self.0.len()?;
+        Ok(if len > PAGE_BYTES { len - len % PAGE_BYTES } else { len })
     }
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.0.read_at(offset, out)
@@ -599,6 +604,27 @@ mod tests {
         disk.delete(FILE);
         assert_rejected(&disk, 5, Status::DataLost);
         assert!(disk.list().unwrap().is_empty());
+    }
+
+    #[test]
+    fn file_that_a_full_disk_has_extended_in_part_still_opens() {
+        for spare_kib in [1, 2, 4, 301] {
+            let disk = CrashDisk::new(1);
+            let state = RedbState::create(&disk, 5).unwrap();
+            save(&state, 3).unwrap();
+            let capacity = disk.used() + spare_kib * 1024;
+            disk.set_capacity(capacity);
+            let (head, big) = (snapshot(3).0, vec![1; 8 << 20]);
+            state.save_snapshot(head, &mut std::iter::once(Ok(big)), &[]).unwrap_err();
+            assert_eq!(disk.used(), capacity);
+            let disk = disk.kill_process();
+            for index in [3, 4] {
+                let state = RedbState::open(&disk, 5, true).unwrap();
+                assert_eq!(load(&state).unwrap(), Some(index));
+                disk.set_capacity(u64::MAX);
+                save(&state, index + 1).unwrap();
+            }
+        }
     }
 
     #[test]

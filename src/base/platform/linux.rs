@@ -1,7 +1,7 @@
 //! The Linux implementation. It must work with glibc 2.17, so it uses syscall(2) for the system
 //! calls that have no wrapper in that version.
 
-use std::ffi::{CStr, c_long, c_void};
+use std::ffi::{CStr, c_int, c_long, c_void};
 use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
@@ -183,6 +183,47 @@ pub(crate) fn preallocate(file: &File, bytes: Range<u64>) -> io::Result<bool> {
     }
 }
 
+const BTRFS: u32 = 0x9123_683e;
+/// The inode flag of `chattr +C`; see ioctl_iflags(2).
+const FS_NOCOW_FL: c_int = 0x0080_0000;
+
+/// Returns the magic number of the file system that holds `file`.
+fn file_system(file: &File) -> Option<u32> {
+    let mut status = MaybeUninit::<libc::statfs>::uninit();
+    // SAFETY: the descriptor is open. `status` is writable, and is read only after a success.
+    unsafe {
+        (libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) == 0)
+            .then(|| status.assume_init().f_type as u32)
+    }
+}
+
+/// Returns the inode flags of `file`, if it is on Btrfs.
+fn btrfs_flags(file: &File) -> Option<c_int> {
+    file_system(file).filter(|magic| *magic == BTRFS)?;
+    let mut flags: c_int = 0;
+    // SAFETY: the descriptor is open, and the request writes one `int`.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) };
+    (result == 0).then_some(flags)
+}
+
+/// Returns whether `file` has copy-on-write, on a file system that can do without it.
+pub(crate) fn has_optional_copy_on_write(file: &File) -> bool {
+    btrfs_flags(file).is_some_and(|flags| flags & FS_NOCOW_FL == 0)
+}
+
+/// Makes the file system overwrite the empty `file` in place, if it can.
+pub(crate) fn disable_copy_on_write(file: &File) {
+    const FS_COMPR_FL: c_int = 0x4;
+    const FS_NOCOMP_FL: c_int = 0x400;
+    let Some(flags) = btrfs_flags(file) else { return };
+    // Btrfs rejects the flag while the file has inherited a setting for compression.
+    let plain = flags & !(FS_COMPR_FL | FS_NOCOMP_FL);
+    for flags in [plain, plain | FS_NOCOW_FL] {
+        // SAFETY: the descriptor is open, and the request reads one `int`.
+        unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) };
+    }
+}
+
 /// Makes the kernel close a connection whose data stays unacknowledged for `timeout`.
 #[cfg(feature = "cluster")]
 pub(crate) fn set_tcp_user_timeout(
@@ -198,15 +239,9 @@ pub(crate) fn is_on_local_file_system(file: &File) -> bool {
     const TMPFS: u32 = 0x0102_1994;
     const EXT4: u32 = 0xef53;
     const XFS: u32 = 0x5846_5342;
-    const BTRFS: u32 = 0x9123_683e;
     const ZFS: u32 = 0x2fc1_2fc1;
     const F2FS: u32 = 0xf2f5_2010;
-    let mut status = MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: the descriptor is open. `status` is writable, and is read only after a success.
-    unsafe {
-        libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) == 0
-            && [TMPFS, EXT4, XFS, BTRFS, ZFS, F2FS].contains(&(status.assume_init().f_type as u32))
-    }
+    file_system(file).is_some_and(|magic| [TMPFS, EXT4, XFS, BTRFS, ZFS, F2FS].contains(&magic))
 }
 
 /// Keeps `file` open, with its flock(2), until this process exits or replaces its program. That

@@ -93,6 +93,12 @@ pub(crate) fn preallocate(_: &File, _: Range<u64>) -> io::Result<bool> {
     Ok(false)
 }
 
+pub(crate) fn has_optional_copy_on_write(_: &File) -> bool {
+    false
+}
+
+pub(crate) fn disable_copy_on_write(_: &File) {}
+
 /// Does nothing. Keepalive probes and request timeouts still detect a dead peer.
 #[cfg(feature = "cluster")]
 pub(crate) fn set_tcp_user_timeout(_: &socket2::Socket, _: std::time::Duration) -> io::Result<()> {

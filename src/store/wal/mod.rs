@@ -15,7 +15,8 @@
 //! A failed write or sync *poisons* the log: every later write or sync fails. Retrying would be
 //! unsafe, because the kernel may have discarded the dirty pages. A full disk does not poison the
 //! log, because the next segment is reserved before an append writes anything. The exception is a
-//! batch larger than [`LogStore::max_batch`], which may need more than one new segment.
+//! batch larger than [`LogStore::max_batch`], which may need more than one new segment. This relies
+//! on the file system overwriting segments in place.
 //!
 //! See `frame` for the file format and `recover` for crash recovery.
 

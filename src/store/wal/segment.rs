@@ -99,11 +99,12 @@ impl SegmentFactory {
         let header = SegmentHeader { number, salt, disk_id: self.disk_id, size };
         let name = file_name(number);
         // Delete purged segments of any other size. They predate a change of the segment size
-        // setting, or were created for an oversized record.
+        // setting, or were created for an oversized record. An earlier release may also have left
+        // segments that cannot be overwritten on a full disk.
         let recycled = loop {
             match slot.retired.first() {
                 None => break None,
-                Some(old) if old.size == size => {
+                Some(old) if old.size == size && !old.file.is_needlessly_copied() => {
                     let old = old.name();
                     self.disk
                         .rename(&old, TEMPORARY_FILE)

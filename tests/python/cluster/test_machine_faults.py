@@ -27,7 +27,15 @@ from cluster import (
     transfer_leadership,
 )
 from faultload import WORKLOAD_TTL, FencedWorkload, hold_locks
-from machine import PowerLossDisk, clock_ahead, clock_offset, injected, small_disk, starved
+from machine import (
+    PowerLossDisk,
+    btrfs_disk,
+    clock_ahead,
+    clock_offset,
+    injected,
+    small_disk,
+    starved,
+)
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("faults")
@@ -142,10 +150,16 @@ def test_cluster_continues_while_the_leaders_disk_is_full(tmp_path: Path) -> Non
         assert_held()
 
 
-def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["tmpfs", "btrfs"])
+def test_single_member_with_a_full_disk_renews_but_rejects_new_locks(
+    tmp_path: Path, kind: str
+) -> None:
     """New locks are accepted again once space is freed."""
     with contextlib.ExitStack() as stack:
-        disk = stack.enter_context(small_disk(tmp_path / "disk", 8))
+        path = tmp_path / "disk"
+        disk = stack.enter_context(
+            btrfs_disk(path, 120) if kind == "btrfs" else small_disk(path, 8)
+        )
         cluster = stack.enter_context(
             CustomCluster(
                 tmp_path,

@@ -62,6 +62,22 @@ def small_disk(mount_point: Path, megabytes: int) -> Iterator[SmallDisk]:
         subprocess.run(["umount", "-l", str(mount_point)], check=False)
 
 
+@contextlib.contextmanager
+def btrfs_disk(mount_point: Path, megabytes: int) -> Iterator[SmallDisk]:
+    """Mounts a new Btrfs file system of this size."""
+    needs_root("Btrfs")
+    image = mount_point.with_suffix(".image")
+    with image.open("wb") as disk:
+        disk.truncate(megabytes << 20)
+    run("Btrfs", "mkfs.btrfs", "-q", str(image))
+    mount_point.mkdir()
+    run("Btrfs", "mount", "-o", "loop", str(image), str(mount_point))
+    try:
+        yield SmallDisk(mount_point)
+    finally:
+        subprocess.run(["umount", "-l", str(mount_point)], check=False)
+
+
 class SmallDisk:
     def __init__(self, mount_point: Path) -> None:
         self.mount_point = mount_point
