@@ -78,6 +78,8 @@ class ClockStatus(TypedDict):
     slews: int
     """How often the rates of ``CLOCK_BOOTTIME`` and the hardware clock differed by over 2%."""
     restores: int
+    detects_clones: bool
+    """Whether ``vmgenid_path`` can be read. Otherwise a cloned machine is not detected."""
 
 
 class LockServiceStatus(TypedDict):

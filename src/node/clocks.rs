@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Read;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use serde::Serialize;
 
@@ -55,6 +55,9 @@ pub struct ClockStatus {
     /// Number of times the machine was restored, cloned or live-migrated. Each occurrence closes
     /// the gates and abandons the sessions.
     pub restores: u64,
+    /// Whether the VM generation ID (`vmgenid_path`) can be read. Without it, a machine that is
+    /// restored or cloned with its memory is not detected.
+    pub detects_clones: bool,
 }
 
 #[derive(Default)]
@@ -65,6 +68,7 @@ pub(super) struct ClockCounters {
     pub(super) wall_jumps: AtomicU64,
     pub(super) slews: AtomicU64,
     pub(super) restores: AtomicU64,
+    pub(super) detects_clones: AtomicBool,
 }
 
 impl ClockCounters {
@@ -76,6 +80,7 @@ impl ClockCounters {
             wall_jumps: self.wall_jumps.load(Relaxed),
             slews: self.slews.load(Relaxed),
             restores: self.restores.load(Relaxed),
+            detects_clones: self.detects_clones.load(Relaxed),
         }
     }
 }
@@ -165,6 +170,9 @@ pub(super) struct ClockMonitor {
     generations: Option<MachineGenerationStore>,
     /// Set if the VM generation ID has changed since the data directory was last open.
     pub(super) restored: bool,
+    /// Whether the last read of the VM generation ID succeeded. A host that drops its privileges
+    /// usually loses access to it.
+    pub(super) detects_clones: bool,
 }
 
 impl ClockMonitor {
@@ -188,9 +196,16 @@ impl ClockMonitor {
                  stay closed until they receive a higher epoch"
             );
         }
+        let detects_clones = generation.is_some();
         let machine =
             MachineIdentity { boot_id_path, generation_path, boot_id, generation, read_ns: 0 };
-        Ok(ClockMonitor { clocks: ClockComparator::default(), machine, generations, restored })
+        Ok(ClockMonitor {
+            clocks: ClockComparator::default(),
+            machine,
+            generations,
+            restored,
+            detects_clones,
+        })
     }
 
     /// Returns the clock anomalies, and whether the machine was restored, cloned or live-migrated.
@@ -208,10 +223,9 @@ impl ClockMonitor {
         );
         let restored =
             changed(&machine.boot_id, &boot_id) || changed(&machine.generation, &generation);
-        if restored {
-            (machine.boot_id, machine.generation) =
-                (boot_id.or(machine.boot_id.take()), generation.or(machine.generation.take()));
-        }
+        self.detects_clones = generation.is_some();
+        (machine.boot_id, machine.generation) =
+            (boot_id.or(machine.boot_id.take()), generation.or(machine.generation.take()));
         (anomalies, restored)
     }
 

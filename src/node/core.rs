@@ -56,8 +56,11 @@ impl NodeCore {
         NodeCore {
             context: Arc::new(context),
             gates: Arc::new(GateRegistry::new(monitor.restored)),
+            clock_counters: ClockCounters {
+                detects_clones: monitor.detects_clones.into(),
+                ..ClockCounters::default()
+            },
             clock_monitor: Mutex::new(monitor),
-            clock_counters: ClockCounters::default(),
             #[cfg(feature = "cluster")]
             peers: OnceLock::new(),
             open_sessions: RwLock::default(),

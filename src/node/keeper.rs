@@ -109,6 +109,7 @@ fn maintain_sessions(core: &NodeCore, now: Moment) -> u64 {
 fn check_clocks(core: &NodeCore) {
     let (anomalies, restored) = core.clock_monitor().check(&*core.context.clock);
     let counters = &core.clock_counters;
+    counters.detects_clones.store(core.clock_monitor().detects_clones, Relaxed);
     counters.checks.fetch_add(1, Relaxed);
     if restored {
         counters.restores.fetch_add(1, Relaxed);

@@ -104,8 +104,15 @@ def test_version_and_doctor(cluster, at, tmp_path):
     rows = values(tenure_command("doctor", "--json", "--data-dir", tmp_path, *at).stdout)
     assert rows
     assert [(row["check"], row["ok"]) for row in rows[1:]] == [
-        (name, True) for name in ("lock", "gate", "disk", "cluster")
+        (name, True) for name in ("lock", "gate", "clones", "disk", "cluster")
     ], rows
+
+
+def test_doctor_says_whether_clones_are_detected(tmp_path):
+    doctor = ("doctor", f"--set=vmgenid_path={tmp_path}/generation")
+    assert "clones: detection is inactive" in tenure_command(*doctor).stdout
+    (tmp_path / "generation").write_text("one")
+    assert "clones: detection is active" in tenure_command(*doctor).stdout
 
 
 def test_status_and_leadership_transfer(cluster, at):

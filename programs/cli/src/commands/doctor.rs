@@ -35,6 +35,7 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
     version::run::<Command>(context)?;
     let mut passed = report("lock", check_lock(), context)?;
     passed &= report("gate", check_gate(), context)?;
+    passed &= report("clones", check_clones(member.get("vmgenid_path")), context)?;
     if let Some(data_dir) = args.data_dir.or(member.get("data_dir").map(PathBuf::from)) {
         passed &= report("disk", check_disk(&data_dir), context)?;
     }
@@ -76,6 +77,23 @@ fn check_gate() -> Result<String> {
         return Err(Error::failed("doctor", "the gate is still open after a drain"));
     }
     Ok(format!("opened and drained, {:.1?} per guarded write (median)", latency.median))
+}
+
+/// Most machines have no VM generation ID that they can read, so its absence is not a failure.
+fn check_clones(path: Option<&str>) -> Result<String> {
+    let mut config = Config::new();
+    if let Some(path) = path {
+        config.set("vmgenid_path", path)?;
+    }
+    let path = config.get("vmgenid_path")?;
+    Ok(if Node::open(&config)?.status().clock.detects_clones {
+        format!("detection is active, with the VM generation ID in {path}")
+    } else {
+        format!(
+            "detection is inactive, because this user cannot read a VM generation ID from {path}; \
+             do not clone or restore this machine with its memory"
+        )
+    })
 }
 
 /// Measures fsync latency in `data_dir`, or in its nearest existing ancestor.
