@@ -10,6 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::record::{check_range, fenced};
+use crate::base::close_on_fork::CloseOnFork;
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::descriptor::Descriptor;
 use crate::base::sync::lock;
@@ -39,6 +40,9 @@ struct FenceState {
 struct FenceFile {
     disk: Box<dyn Disk>,
     name: String,
+    /// Otherwise a forked child would keep the lock after this process has crashed. Must be dropped
+    /// before `lock`.
+    _close_on_fork: Option<CloseOnFork>,
     /// The lock file, which stays open and locked so that no other process can open the fence.
     /// `None` in tests.
     lock: Option<Descriptor>,
@@ -184,6 +188,7 @@ impl EpochFence {
         Ok(EpochFence(Arc::new(FenceFile {
             disk,
             name,
+            _close_on_fork: lock.as_ref().and_then(|lock| lock.get().ok()).map(CloseOnFork::new),
             lock,
             generation,
             state,

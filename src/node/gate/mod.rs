@@ -65,6 +65,8 @@ impl Gate {
         NodeId::from_argument("gate", name)?;
         let config = context.config.with_gate_overrides(overrides)?;
         let options = GateOptions::from_config(&config)?;
+        let device = Some(config.get("gate.watchdog_device")?).filter(|path| !path.is_empty());
+        let watchdog = device.map(|path| registry.watchdogs.share(path)).transpose()?;
         let injected = (!context.clock.is_system()).then(|| context.clock.clone());
         let setup =
             GateSetup { name: name.to_owned(), options, epochs: context.epochs.clone(), injected };
@@ -73,14 +75,8 @@ impl Gate {
         if registry.restored {
             publisher.invalidate(DenialReason::Restored, &mut events)?;
         }
-        let state = Arc::new(GateState::new(
-            name,
-            publisher,
-            &options,
-            config.get("gate.watchdog_device")?,
-            session,
-            registry,
-        ));
+        let state =
+            Arc::new(GateState::new(name, publisher, &options, watchdog, session, registry));
         registry.add(&state)?;
         state.step(|publisher, _, _| state.notify(publisher, &events));
         context.wake.raise();
@@ -237,7 +233,8 @@ impl Gate {
     /// - [`Status::Fenced`] if the epoch is lower than the highest seen or belongs to another node.
     ///   The error carries the locally known epoch.
     /// - [`Status::InvalidArgument`] if the TTL is invalid or the epoch increases by too much.
-    /// - A storage error if a higher epoch cannot be persisted.
+    /// - A storage error if a higher epoch cannot be persisted, or if the watchdog device cannot be
+    ///   armed.
     pub fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<HeartbeatReply> {
         self.renew(&heartbeat.into(), |publisher, now, events| {
             publisher.heartbeat(heartbeat, now, &mut self.context.rng(), events)
@@ -266,6 +263,8 @@ impl Gate {
             } else if publisher.invalidations() != invalidations {
                 // The gate was reset while the epoch was being stored.
                 Err(publisher.reject_heartbeat(HeartbeatRejection::UnknownNonce))
+            } else if publisher.accepts(heartbeat, now) {
+                self.state.arm_for(publisher, |publisher| apply(publisher, now, events))
             } else {
                 apply(publisher, now, events)
             }

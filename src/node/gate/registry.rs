@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use super::epoch_writer::EpochWriter;
 use super::state::GateState;
+use super::watchdog::WatchdogDevices;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::gate::DenialReason;
@@ -19,6 +20,7 @@ pub(crate) struct GateRegistry {
     open: RwLock<Arc<Vec<Arc<GateState>>>>,
     pub(super) leases: Arc<GateLeaseIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
+    pub(super) watchdogs: WatchdogDevices,
     /// Gates that must wait for in-flight writes before releasing their leases. Includes gates that
     /// have been shut down.
     releasing: Mutex<Vec<Arc<GateState>>>,
@@ -35,6 +37,7 @@ impl GateRegistry {
             open: RwLock::default(),
             leases: Arc::default(),
             epoch_writer: Arc::default(),
+            watchdogs: WatchdogDevices::default(),
             releasing: Mutex::default(),
             drain_started_at: Mutex::default(),
             restored,

@@ -99,7 +99,7 @@ impl GateState {
         name: &str,
         publisher: Publisher,
         options: &GateOptions,
-        watchdog_device: &str,
+        watchdog: Option<Watchdog>,
         session: &Session,
         registry: &GateRegistry,
     ) -> GateState {
@@ -113,8 +113,7 @@ impl GateState {
             lease_lost: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             pending_releases: Mutex::default(),
-            watchdog: (!watchdog_device.is_empty())
-                .then(|| Mutex::new(Watchdog::new(watchdog_device))),
+            watchdog: watchdog.map(Mutex::new),
             grace: GracePeriods::default(),
             is_managed: AtomicBool::new(false),
             has_delayed_drain: AtomicBool::new(false),
@@ -244,6 +243,43 @@ impl GateState {
         }
     }
 
+    /// Arms the watchdog device, if any, and then calls `open`, which may open the gate.
+    pub(super) fn arm_for<R>(
+        &self,
+        publisher: &mut Publisher,
+        open: impl FnOnce(&mut Publisher) -> Result<R>,
+    ) -> Result<R> {
+        let watchdog = self.watchdog.as_ref().map(lock).filter(|watchdog| !watchdog.is_armed());
+        let Some(mut watchdog) = watchdog else { return open(publisher) };
+        watchdog.feed()?;
+        let result = open(publisher);
+        if !publisher.is_open() {
+            watchdog.disarm();
+        }
+        result
+    }
+
+    /// Feeds the watchdog device while the gate is open. The publisher must be locked, or a
+    /// concurrent drain could disarm the device just before this call rearms it.
+    fn feed_watchdog(&self, publisher: &Publisher) -> Result<()> {
+        match self.watchdog.as_ref().map(lock) {
+            Some(mut watchdog) if publisher.is_open() => return watchdog.feed(),
+            Some(mut watchdog) => watchdog.starve(),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Closes a gate that has lost the protection of its watchdog device, and lets another
+    /// candidate have the lease.
+    fn close_unprotected(&self, error: &Error) {
+        log!(error, self, %error, "closing the gate");
+        self.invalidate_lease(DenialReason::WatchdogExpired);
+        if let Some(token) = self.lease_token() {
+            self.session.state.release_through_gate(token);
+        }
+    }
+
     /// Records a watchdog ping from the host.
     pub(in crate::node) fn ping_watchdog(&self) {
         self.last_ping_ns.store(self.context.clock.boottime_ns(), SeqCst);
@@ -321,15 +357,12 @@ impl GateState {
         // One busy gate must not stall the keeper, which also serves all other gates.
         let next = match self.publisher.try_lock() {
             Ok(guard) => {
-                let next = self.step_locked(guard, |publisher, now, events| {
-                    let next = publisher.tick(now, events);
-                    // Feed the watchdog device with the publisher locked. Otherwise a concurrent
-                    // drain could disarm the watchdog just before this call rearms it.
-                    if let Some(watchdog) = self.watchdog.as_ref().filter(|_| publisher.is_open()) {
-                        lock(watchdog).feed();
-                    }
-                    next
+                let (next, fed) = self.step_locked(guard, |publisher, now, events| {
+                    (publisher.tick(now, events), self.feed_watchdog(publisher))
                 });
+                if let Err(error) = fed {
+                    self.close_unprotected(&error);
+                }
                 if self.watchdog_timeout_ns == 0 {
                     next
                 } else {
@@ -551,17 +584,18 @@ impl GateState {
 
     /// Passes the current start and duration of the lease to the publisher, which opens the gate or
     /// extends its deadline. Does nothing if the lease is lost or predates a clock anomaly. Returns
-    /// false if the publisher rejects the epoch, and true in all other cases.
+    /// false if the publisher rejects the epoch or the watchdog device cannot be armed.
     fn extend(&self, token: Token, epoch: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
         if sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst) {
             // A lease that started before the clock anomaly may already have expired in the ledger.
             return true;
         }
-        let granted =
-            self.step(|publisher, now, events| publisher.grant(epoch.0, ttl_ns, sent, now, events));
+        let granted = self.step(|publisher, now, events| {
+            self.arm_for(publisher, |publisher| publisher.grant(epoch.0, ttl_ns, sent, now, events))
+        });
         if let Err(error) = &granted {
-            log!(warn, self, %error, "the gate rejected the lease's epoch");
+            log!(warn, self, %error, "cannot open the gate under its lease");
         }
         granted.is_ok()
     }
@@ -590,7 +624,8 @@ impl GateState {
         let (ttl_ns, sent) = self.lease_of(token).ok_or_else(not_held)?;
         self.check_may_open(sent)?;
         let (reply, phase) = self.step(|publisher, now, events| {
-            (publisher.grant(epoch.0, ttl_ns, sent, now, events), publisher.phase())
+            let grant = |gate: &mut Publisher| gate.grant(epoch.0, ttl_ns, sent, now, events);
+            (self.arm_for(publisher, grant), publisher.phase())
         });
         match reply?.rejection {
             None => {}
@@ -614,8 +649,10 @@ impl GateState {
         self.check_may_open(lease.sent)?;
         campaign.promised = Some(lease);
         let PromisedLease { epoch, ttl_ns, sent } = lease;
-        self.step(|publisher, now, events| publisher.grant(epoch.0, ttl_ns, sent, now, events))
-            .map(drop)
+        self.step(|publisher, now, events| {
+            self.arm_for(publisher, |publisher| publisher.grant(epoch.0, ttl_ns, sent, now, events))
+        })
+        .map(drop)
     }
 
     /// Checks that the node can rely on a lease that was requested at `sent`.

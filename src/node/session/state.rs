@@ -268,7 +268,7 @@ impl SessionState {
     /// If the grant is a gate's lease, delegates the release to the gate and returns true. A direct
     /// release would let a successor open its own gate while the local gate is still open.
     #[inline]
-    pub(super) fn release_through_gate(&self, token: Token) -> bool {
+    pub(in crate::node) fn release_through_gate(&self, token: Token) -> bool {
         let is_gate_lease = self.is_gate_lease(token);
         if is_gate_lease {
             self.notify(|node| node.release_gate_lease(token));

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -84,3 +86,23 @@ def test_forked_child_cannot_enter_the_fence(tmp_path):
             os._exit(1)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
         assert fence.highest() == 0
+
+
+@pytest.mark.suite("integration")
+def test_fence_opens_after_a_crash_although_a_forked_child_lives(tmp_path):
+    tenure.EpochFence.create(tmp_path / "fence")
+    script = """
+import os, sys, tenure
+fence = tenure.EpochFence(sys.argv[1])
+if os.fork() == 0:
+    print(flush=True)
+    sys.stdin.read()
+os._exit(0)
+"""
+    command = [sys.executable, "-c", script, tmp_path / "fence"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as crashed:
+        assert crashed.stdout
+        assert crashed.stdout.readline()
+        crashed.wait(LIMIT)
+        with tenure.EpochFence(tmp_path / "fence") as fence:
+            assert fence.highest() == 0

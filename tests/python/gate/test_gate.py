@@ -461,32 +461,109 @@ def test_restored_vm_needs_a_higher_epoch(tmp_path):
         gate.heartbeat(5, ttl=60.0, nonce=gate.next_nonce())
 
 
+def test_status_says_whether_clones_are_detected(tmp_path):
+    generation = tmp_path / "vmgenid"
+    with tenure.Node(vmgenid_path=generation) as node:
+        assert node.status()["clock"]["detects_clones"] is False
+        generation.write_bytes(b"one")
+        wait_until(lambda: node.status()["clock"]["detects_clones"])
+        generation.unlink()
+        wait_until(lambda: not node.status()["clock"]["detects_clones"])
+        assert node.status()["clock"]["restores"] == 0
+
+
+class Device:
+    """A FIFO that stands for a watchdog device. Without its reader, it cannot be opened."""
+
+    def __init__(self, path):
+        os.mkfifo(path)
+        self.path, self.fed, self.reader = str(path), bytearray(), None
+
+    def attach(self):
+        self.reader = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK)
+
+    def detach(self):
+        if self.reader is not None:
+            os.close(self.reader)
+        self.reader = None
+
+    def is_armed(self):
+        """Returns whether any process has the device open."""
+        try:
+            while data := os.read(self.reader, 65536):
+                self.fed.extend(data)
+        except BlockingIOError:
+            return True
+        return False
+
+    def gate(self, node, name="writes"):
+        return node.gate(name, watchdog_device=self.path, refresh_window=10.0)
+
+
+@pytest.fixture
+def device(tmp_path):
+    device = Device(tmp_path / "watchdog")
+    device.attach()
+    yield device
+    device.detach()
+
+
 @pytest.mark.suite("integration")
-def test_watchdog_device_is_fed_and_disarmed(tmp_path):
-    device = tmp_path / "watchdog"
-    os.mkfifo(device)
-    # Keep the read end open, standing in for the watchdog driver.
-    reader = os.open(device, os.O_RDONLY | os.O_NONBLOCK)
-    try:
-        fed = bytearray()
-
-        def read() -> bytes:
-            with contextlib.suppress(BlockingIOError):
-                fed.extend(os.read(reader, 65536))
-            return bytes(fed)
-
-        with (
-            tenure.Node() as node,
-            node.gate("writes", watchdog_device=str(device), refresh_window=4.0) as gate,
-        ):
-            assert read() == b""
-            gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
-            wait_until(lambda: len(read()) >= 2)
-            assert set(fed) == {0}
+def test_watchdog_device_is_armed_before_the_first_write_and_disarmed_despite_a_fork(node, device):
+    with device.gate(node) as gate:
+        assert not device.is_armed()
+        gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
+        assert device.is_armed()
+        wait_until(lambda: device.is_armed() and len(device.fed) >= 2)
+        assert set(device.fed) == {0}
+        child = os.fork()
+        if child == 0:
+            time.sleep(2 * LIMIT)
+            os._exit(0)
+        try:
             gate.drain()
-            wait_until(lambda: read().endswith(b"V"))
-    finally:
-        os.close(reader)
+            wait_until(lambda: not device.is_armed())
+            assert device.fed.endswith(b"V")
+        finally:
+            os.kill(child, signal.SIGKILL)
+            os.waitpid(child, 0)
+
+
+def test_gates_share_a_watchdog_device_until_the_last_has_drained(node, device):
+    with device.gate(node, "a") as first, device.gate(node, "b") as second:
+        for gate in (first, second):
+            gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
+        first.drain()
+        assert device.is_armed()
+        assert b"V" not in device.fed
+        second.drain()
+        wait_until(lambda: not device.is_armed())
+        assert device.fed.endswith(b"V")
+
+
+def test_gate_admits_no_write_without_its_watchdog_device(node, device, tmp_path):
+    with pytest.raises(tenure.Error, match=r"missing as gate\.watchdog_device"):
+        node.gate("writes", watchdog_device=str(tmp_path / "missing"))
+    device.detach()
+    with device.gate(node) as gate:
+        with pytest.raises(tenure.Error, match=r"watchdog as gate\.watchdog_device"):
+            gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
+        assert not gate.check()
+        device.attach()
+        gate.heartbeat(1, ttl=60.0, nonce=gate.next_nonce())
+        assert gate.check()
+        device.detach()
+        wait_until(lambda: not gate.check())
+
+
+def test_gate_without_its_watchdog_device_leaves_the_lease_to_another(node, device):
+    device.detach()
+    with device.gate(node) as unprotected, node.gate("other") as other:
+        unprotected.hold("primary")
+        wait_until(lambda: node.status()["last_token"])
+        other.hold("primary")
+        assert other.wait(timeout=LIMIT)
+        assert unprotected.status()["grants"] == 0
 
 
 def test_polling_a_closed_gate_logs_no_warning(caplog):
