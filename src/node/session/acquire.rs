@@ -154,7 +154,7 @@ impl Session {
 
     /// Returns the current token if the request's owner already holds the lock.
     #[cold]
-    fn acquire_nested(&self, key: Key, terms: &LockTerms<'_>) -> Result<Option<Token>> {
+    pub(super) fn acquire_nested(&self, key: Key, terms: &LockTerms<'_>) -> Result<Option<Token>> {
         terms.check()?;
         Ok(self.state.grants.acquire_nested(key, terms.owner, self.context.now()))
     }

@@ -10,6 +10,7 @@ mod election;
 mod grant;
 mod grants;
 mod in_doubt;
+mod lines;
 mod methods;
 mod orphans;
 mod overwrites;

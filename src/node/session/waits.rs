@@ -8,13 +8,16 @@
 //! The ledger ends the attempt itself, but does so late if its clock has stalled. From the deadline
 //! on, the wait therefore also reads the lock. Without any response, the wait fails with
 //! [`Status::Unavailable`].
+//!
+//! An exclusive wait for one key makes its attempts only when it is its turn; see `lines`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use super::Session;
 use super::acquire::{AcquireCallback, AcquireId};
+use super::lines::Lines;
 use super::timeout_error::{describe_locks, timeout_error_for};
 use super::window::Requester;
 use crate::base::completion::exactly_once;
@@ -31,11 +34,26 @@ const RESPONSE_WAIT_MIN: Duration = Duration::from_secs(1);
 /// The keeper visits every session within this time, so only an earlier deadline has to wake it.
 const VISIT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// A session's waits, oldest first.
-pub(super) type LockWaits = BTreeMap<AcquireId, LockWait>;
+/// A session's waits.
+#[derive(Default)]
+pub(super) struct LockWaits {
+    by_id: BTreeMap<AcquireId, LockWait>,
+    lines: Lines,
+    /// The waits whose turn has come. The first is being started, and an attempt that ends at once
+    /// adds its successor here instead of recursing.
+    starting: VecDeque<AcquireId>,
+}
+
+impl LockWaits {
+    fn remove(&mut self, id: AcquireId) -> Option<LockWait> {
+        let wait = self.by_id.remove(&id)?;
+        wait.line().into_iter().for_each(|key| self.lines.leave(key, id));
+        Some(wait)
+    }
+}
 
 /// A caller's wait for one or more locks.
-pub(super) struct LockWait {
+struct LockWait {
     keys: Vec<Key>,
     options: LockOptions,
     started: Moment,
@@ -48,8 +66,8 @@ pub(super) struct LockWait {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Attempt {
-    session: SessionId,
+pub(super) struct Attempt {
+    pub(super) session: SessionId,
     request: AcquireId,
 }
 
@@ -57,10 +75,22 @@ enum WaitStep {
     Sleep(Duration),
     Attempt,
     Read(Vec<Key>, LockMode),
+    /// Like `Read`, for a wait whose turn has not come.
+    ReadForLine(Key),
     Fail(Error),
 }
 
 impl LockWait {
+    /// Returns the key in whose line this wait is, if any.
+    fn line(&self) -> Option<&Key> {
+        let is_in_line = self.keys.len() == 1 && self.options.mode == LockMode::Exclusive;
+        self.keys.first().filter(|_| is_in_line)
+    }
+
+    fn has_turn(&self, id: AcquireId, lines: &Lines, session: SessionId) -> bool {
+        self.line().is_none_or(|key| lines.turn(key, session) == Some(id))
+    }
+
     fn elapsed(&self, now: Moment) -> Duration {
         Duration::from_nanos(self.started.elapsed_ns(now))
     }
@@ -74,8 +104,15 @@ impl Session {
         timeout: Option<Duration>,
         done: AcquireCallback,
     ) -> Result<AcquireId> {
-        let id = self.next_request_id();
+        // The owner of a re-entrant lock must not wait behind those who wait for it.
+        if options.owner != 0
+            && let Some(token) = self.acquire_nested(keys[0].clone(), &options.terms())?
+        {
+            done(Ok(token));
+            return Ok(self.next_request_id());
+        }
         let mut waits = lock(&self.state.waits);
+        let id = self.next_request_id();
         // Checked under the mutex, so that a concurrent `end_waits` cannot miss this wait.
         self.check_not_closed()?;
         let wait = LockWait {
@@ -88,7 +125,8 @@ impl Session {
             last_error: None,
             done: exactly_once(done),
         };
-        waits.insert(id, wait);
+        wait.line().into_iter().for_each(|key| waits.lines.join(key, id));
+        waits.by_id.insert(id, wait);
         drop(waits);
         self.start_attempt(id);
         if timeout.is_some_and(|timeout| timeout < VISIT_INTERVAL_MAX) {
@@ -97,10 +135,12 @@ impl Session {
         Ok(id)
     }
 
-    /// Sends a request for the wait's locks, unless the current ledger session already has one.
+    /// Sends a request for the wait's locks, unless the current ledger session already has one, or
+    /// it is not the wait's turn.
     fn start_attempt(&self, id: AcquireId) {
         let mut waits = lock(&self.state.waits);
-        let Some(wait) = waits.get_mut(&id) else { return };
+        let LockWaits { by_id, lines, .. } = &mut *waits;
+        let Some(wait) = by_id.get_mut(&id) else { return };
         let attempt = Attempt { session: self.id(), request: self.next_request_id() };
         if attempt.session.0 == 0 {
             // The keeper is woken when the session opens.
@@ -108,9 +148,12 @@ impl Session {
             drop(waits);
             return self.state.wake_keeper();
         }
-        if wait.attempt.is_some_and(|current| current.session == attempt.session) {
+        if wait.attempt.is_some_and(|current| current.session == attempt.session)
+            || !wait.has_turn(id, lines, attempt.session)
+        {
             return;
         }
+        wait.line().into_iter().for_each(|key| lines.start_attempt(key, attempt));
         let superseded = wait.attempt.replace(attempt);
         wait.next_step = Duration::ZERO;
         let elapsed = wait.elapsed(self.context.now());
@@ -122,25 +165,28 @@ impl Session {
         }
         let (this, granted) = (self.clone(), keys.clone());
         let done = Box::new(move |result| this.finish_attempt(id, attempt, &granted, result));
-        match self.start_request(attempt.request, keys, &options, Requester::Host, remaining, done)
+        let request = attempt.request;
+        match self.start_request(request, keys.clone(), &options, Requester::Host, remaining, done)
         {
             // The wait ended before there was a request to cancel.
-            Ok(_) if !lock(&self.state.waits).contains_key(&id) => _ = self.cancel(attempt.request),
+            Ok(_) if !lock(&self.state.waits).by_id.contains_key(&id) => _ = self.cancel(request),
             Ok(_) => {}
-            Err(error) => self.finish_attempt(id, attempt, &[], Err(error)),
+            Err(error) => self.finish_attempt(id, attempt, &keys, Err(error)),
         }
     }
 
     fn finish_attempt(&self, id: AcquireId, attempt: Attempt, keys: &[Key], result: Result<Token>) {
         let mut waits = lock(&self.state.waits);
-        let Some(wait) = waits.get_mut(&id).filter(|wait| wait.attempt == Some(attempt)) else {
+        keys.iter().take(1).for_each(|key| waits.lines.finish_attempt(key, attempt));
+        let Some(wait) = waits.by_id.get_mut(&id).filter(|wait| wait.attempt == Some(attempt))
+        else {
             drop(waits);
             if let Ok(first) = result {
                 for (key, token) in keys.iter().zip(first.0..) {
                     self.release_later(key.as_bytes(), Token(token));
                 }
             }
-            return;
+            return self.pass_turn(keys);
         };
         if let Err(error) = &result
             && matches!(error.status(), Status::Unavailable | Status::Expired)
@@ -156,8 +202,10 @@ impl Session {
             }
             return self.state.wake_keeper();
         }
-        let Some(wait) = waits.remove(&id) else { return };
+        let Some(wait) = waits.remove(id) else { return };
         drop(waits);
+        // The successor asks before the caller can release, so that nobody finds the lock free.
+        self.pass_turn(keys);
         match result {
             // An attempt after the deadline does not join the queue.
             Err(error) if matches!(error.status(), Status::Busy | Status::LockDelay) => {
@@ -167,12 +215,34 @@ impl Session {
         }
     }
 
+    /// Starts the next wait in the line of `keys`, if there is one and its turn has come.
+    fn pass_turn(&self, keys: &[Key]) {
+        let mut waits = lock(&self.state.waits);
+        let [key] = keys else { return };
+        let Some(next) = waits.lines.turn(key, self.id()) else { return };
+        // A wait that has failed retries at its own time.
+        if waits.by_id.get(&next).is_none_or(|wait| wait.last_error.is_some()) {
+            return;
+        }
+        waits.starting.push_back(next);
+        if waits.starting.len() > 1 {
+            return;
+        }
+        while let Some(id) = waits.starting.front().copied() {
+            drop(waits);
+            self.start_attempt(id);
+            waits = lock(&self.state.waits);
+            waits.starting.pop_front();
+        }
+    }
+
     /// Fails a wait and cancels its attempt. Returns false if the wait has already ended.
     pub(super) fn end_wait(&self, id: AcquireId, error: Error) -> bool {
-        let Some(wait) = lock(&self.state.waits).remove(&id) else { return false };
+        let Some(wait) = lock(&self.state.waits).remove(id) else { return false };
         if let Some(attempt) = wait.attempt {
             self.cancel(attempt.request);
         }
+        self.pass_turn(&wait.keys);
         (wait.done)(Err(error));
         true
     }
@@ -180,7 +250,9 @@ impl Session {
     /// Fails the wait, if any, that made the attempt `request`, because a retry would fail too.
     pub(super) fn end_wait_of(&self, request: AcquireId, error: &Error) {
         let made_it = |wait: &LockWait| wait.attempt.is_some_and(|made| made.request == request);
-        let id = lock(&self.state.waits).iter().find(|(_, wait)| made_it(wait)).map(|(id, _)| *id);
+        let waits = lock(&self.state.waits);
+        let id = waits.by_id.iter().find(|(_, wait)| made_it(wait)).map(|(id, _)| *id);
+        drop(waits);
         if let Some(id) = id {
             self.end_wait(id, error.clone());
         }
@@ -190,31 +262,42 @@ impl Session {
     pub(in crate::node) fn end_waits(&self) {
         let Err(error) = self.check_not_closed() else { return };
         let waits = std::mem::take(&mut *lock(&self.state.waits));
-        for wait in waits.into_values() {
+        for wait in waits.by_id.into_values() {
             (wait.done)(Err(error.clone()));
         }
     }
 
     /// Retries and times out the session's waits. Returns the time until the next call is due.
     pub(super) fn advance_waits(&self, now: Moment) -> Duration {
-        let ids: Vec<AcquireId> = lock(&self.state.waits).keys().copied().collect();
-        let mut next = Duration::MAX;
+        let ids: Vec<AcquireId> = lock(&self.state.waits).by_id.keys().copied().collect();
+        let (mut next, mut overdue) = (Duration::MAX, BTreeMap::<Key, Vec<AcquireId>>::new());
         for id in ids {
-            let step = lock(&self.state.waits).get_mut(&id).map(|wait| self.next_step(wait, now));
+            let mut waits = lock(&self.state.waits);
+            let LockWaits { by_id, lines, .. } = &mut *waits;
+            let step = by_id.get_mut(&id).map(|wait| self.next_step(id, wait, lines, now));
+            drop(waits);
             let mut delay = RETRY_DELAY;
             match step {
                 None => {}
                 Some(WaitStep::Sleep(time)) => delay = time,
                 Some(WaitStep::Attempt) => self.start_attempt(id),
                 Some(WaitStep::Read(keys, mode)) => self.end_wait_if_busy(id, keys, mode),
+                Some(WaitStep::ReadForLine(key)) => overdue.entry(key).or_default().push(id),
                 Some(WaitStep::Fail(error)) => _ = self.end_wait(id, error),
             }
             next = next.min(delay);
         }
+        overdue.into_iter().for_each(|(key, ids)| self.end_line_waits_if_busy(key, ids));
         next
     }
 
-    fn next_step(&self, wait: &mut LockWait, now: Moment) -> WaitStep {
+    fn next_step(
+        &self,
+        id: AcquireId,
+        wait: &mut LockWait,
+        lines: &Lines,
+        now: Moment,
+    ) -> WaitStep {
         if let Some(rejection) = self.state.rejection() {
             return WaitStep::Fail(rejection);
         }
@@ -235,7 +318,8 @@ impl Session {
         if session.0 == 0 || elapsed < wait.next_step {
             return WaitStep::Sleep(RETRY_DELAY);
         }
-        if wait.attempt.is_none_or(|attempt| attempt.session != session) {
+        let is_unsent = wait.attempt.is_none_or(|attempt| attempt.session != session);
+        if is_unsent && wait.has_turn(id, lines, session) {
             return WaitStep::Attempt;
         }
         if !remaining.is_zero() {
@@ -243,7 +327,10 @@ impl Session {
         }
         // The earlier reads may be unanswered, so the interval doubles.
         wait.next_step = elapsed + RETRY_DELAY.max(elapsed - limit);
-        WaitStep::Read(wait.keys.clone(), wait.options.mode)
+        match wait.line().filter(|_| is_unsent) {
+            Some(key) => WaitStep::ReadForLine(key.clone()),
+            None => WaitStep::Read(wait.keys.clone(), wait.options.mode),
+        }
     }
 
     /// Returns how long a response may take before the cluster counts as unavailable. Without this
@@ -264,6 +351,31 @@ impl Session {
             };
             self.context.engine.query_linearizable_async(Query::Lock(key), Box::new(done));
         }
+    }
+
+    /// Times out the waits `ids`, whose turn had not come, with one read. The read also shows that
+    /// the line is slow because of the lock, and not because of an outage.
+    fn end_line_waits_if_busy(&self, key: Key, ids: Vec<AcquireId>) {
+        let (this, query) = (self.clone(), Query::Lock(key.clone()));
+        let done = move |result: Result<QueryResult>| {
+            let Ok(QueryResult::Lock(view)) = result else { return };
+            let busy = view.filter(|view| view.delay_ms > 0 || !view.holders.is_empty());
+            let error = match &busy {
+                Some(view) => timeout_error_for(view, this.id()),
+                None => this.timeout_error(std::slice::from_ref(&key), false),
+            };
+            // The youngest goes first, so that the turn does not pass to a wait that is ending.
+            for id in ids.into_iter().rev() {
+                let waits = lock(&this.state.waits);
+                let is_unsent = waits.by_id.get(&id).is_some_and(|wait| wait.attempt.is_none());
+                let is_first = waits.lines.first(&key) == Some(id);
+                drop(waits);
+                if is_unsent && (busy.is_some() || !is_first) {
+                    this.end_wait(id, error.clone());
+                }
+            }
+        };
+        self.context.engine.query_linearizable_async(query, Box::new(done));
     }
 
     fn outage_error(&self, wait: &LockWait) -> Error {

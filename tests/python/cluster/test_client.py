@@ -120,7 +120,9 @@ def test_responses_larger_than_a_frame_arrive_complete(tmp_path):
     async def fill(address):
         async with tenure.aio.connect(address, **settings) as client:
             await client.wait_ready(timeout=LIMIT)
-            busy = [client.acquire("busy", ttl=600, metadata=b"w" * 100) for _ in range(waits + 1)]
+            # Of the exclusive waits of one session, only the first would be in the queue.
+            options = {"mode": "semaphore", "limit": 1, "ttl": 600, "metadata": b"w" * 100}
+            busy = [client.acquire("busy", **options) for _ in range(waits + 1)]
             queue = [asyncio.create_task(wait) for wait in busy]
             try:
                 grants = [client.acquire(name, ttl=600, metadata=text) for name in names]
@@ -444,7 +446,7 @@ def test_waiters_beyond_the_queue_limit_are_rejected(tmp_path):
         async with tenure.aio.connect(cluster.addresses, **PATIENT) as client:
             await client.wait_ready(timeout=LIMIT)
             waits = [
-                asyncio.create_task(client.acquire("k", timeout=None)) for _ in range(attempts)
+                asyncio.create_task(client.acquire("k", mode="shared")) for _ in range(attempts)
             ]
             try:
                 await wait_until_async(lambda: sum(w.done() for w in waits) >= attempts - limit)

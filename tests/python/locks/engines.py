@@ -72,7 +72,8 @@ class Round:
         self.rng, self.name, self.nodes = rng, name, nodes
         # A lock service has only exclusive locks, and shows neither its queue nor its changes.
         self.has_ledger, self.bulk_sizes = has_ledger, bulk_sizes
-        self.node, self.model, self.gates, self.serial = nodes[0], LockModel(), [], 0
+        has_lines = nodes[0].status()["engine"] in {"durable", "client"}
+        self.node, self.model, self.gates, self.serial = nodes[0], LockModel(has_lines=has_lines), [], 0
         self.keys = [f"{name}/key/{letter}" for letter in "abc"]
         self.sessions = [self.node, self.new_session(0), self.new_session(-1)]
         self.threads = ThreadPoolExecutor(64)
@@ -168,7 +169,7 @@ class Round:
                     )
         for gate in self.gates:
             assert gate.check() == any(h.request.gate is gate for h in model.holdings)
-        assert not any(request.result and request.result.done() for request in model.queue)
+        assert not any(r.result and r.result.done() for r in model.queue + model.unsent)
         if self.view:
             oldest = [holders[0] for holders in map(model.holders, self.keys) if holders]
             eventually("watch", self.view.read, {h.key: (h.token, h.metadata) for h in oldest})
@@ -217,6 +218,8 @@ class Round:
 
     def can_queue(self, request):
         """The order of two waiters is known only where the first can be seen in the queue."""
+        if self.model.is_behind(request, self.model.unsent):
+            return False
         waiters = self.model.waiters(request.keys[0])
         return len(self.model.queue) < 32 if self.has_ledger else not waiters
 
@@ -230,15 +233,15 @@ class Round:
         else:
             lock = request.lock = session.lock(keys[0], **options)
             request.result = self.threads.submit(outcome, lambda: lock.acquire() and [lock.grant])
-        self.model.queue.append(request)
+        self.model.wait(request)
 
     def cancel(self):
-        if waiting := [request for request in self.model.queue if request.lock]:
+        if waiting := [r for r in self.model.queue + self.model.unsent if r.lock]:
             request = self.rng.choice(waiting)
             # A cancellation has no effect until the other thread has started its wait.
             wait_until(lambda: (request.lock.cancel(), request.result.done())[1])
             assert request.result.result() == "CancelledError"
-            self.model.queue.remove(request)
+            self.model.withdraw(request)
 
     def release(self):
         holding, grant = self.some_grant()
@@ -313,9 +316,9 @@ class Round:
         index = self.rng.randint(1, 2)
         session, self.sessions[index] = self.sessions[index], self.new_session(1 - index)
         session.close()
-        for request in [request for request in self.model.queue if request.session is session]:
+        for request in [r for r in self.model.queue + self.model.unsent if r.session is session]:
             assert request.result.result(LIMIT) == "ClosedError"
-            self.model.queue.remove(request)
+            self.model.withdraw(request)
         # Another thread may still rely on these locks, so they are left to expire.
         for holding in self.held_by(session):
             holding.loss = "closed"

@@ -29,6 +29,12 @@ class Request:
     def units(self) -> int:
         return self.options.get("units", 1)
 
+    @property
+    def line(self) -> tuple[int, str] | None:
+        """Identifies the requests of which a stored ledger's queue has only one at a time."""
+        is_in_line = not self.gate and len(self.keys) == 1 and self.mode == "exclusive"
+        return (id(self.session), self.keys[0]) if is_in_line else None
+
 
 @dataclass(eq=False)
 class Holding:
@@ -46,10 +52,13 @@ class Holding:
 class LockModel:
     """Locks that are served in the order of their requests."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_lines: bool = False) -> None:
+        self.has_lines = has_lines
         self.holdings: list[Holding] = []
         self.ended: list[Holding] = []
         self.queue: list[Request] = []
+        self.unsent: list[Request] = []
+        """Requests that wait in their session, behind another of their line."""
         self.delayed: set[str] = set()
         self._last_token: dict[str, int] = {}
 
@@ -58,6 +67,16 @@ class LockModel:
 
     def waiters(self, key: str) -> list[Request]:
         return [request for request in self.queue if key in request.keys]
+
+    def is_behind(self, request: Request, others: list[Request]) -> bool:
+        lines = [other.line for other in others]
+        return self.has_lines and request.line is not None and request.line in lines
+
+    def wait(self, request: Request) -> None:
+        (self.unsent if self.is_behind(request, self.queue) else self.queue).append(request)
+
+    def withdraw(self, request: Request) -> None:
+        (self.unsent if request in self.unsent else self.queue).remove(request)
 
     def is_grantable(self, request: Request) -> bool:
         """Returns whether the request fits beside the holders, and nobody waits ahead of it."""
@@ -75,6 +94,9 @@ class LockModel:
 
     def next_served(self) -> Request | None:
         """Removes and returns a waiting request that can be granted."""
+        unsent, self.unsent = self.unsent, []
+        for successor in unsent:
+            self.wait(successor)
         request = next(filter(self.is_grantable, self.queue), None)
         if request:
             self.queue.remove(request)
