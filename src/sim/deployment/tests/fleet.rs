@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::super::APPLICATION;
 use super::super::machine::{Machine, Process};
-use super::{Deployment, SECOND, faults, run};
+use super::{Deployment, OPERATOR, SECOND, faults, run};
 use crate::base::sync::lock;
-use crate::base::{Result, thread};
+use crate::base::{Config, Result, thread};
 use crate::gate::Verdict;
 use crate::ledger::replication::{
     GroupSpec, LogPosition, ReplicaPosition, ReplicationMode, ReplicationTable,
 };
-use crate::node::Node;
+use crate::node::{Gate, Node};
 use crate::replication::{ReplicaHost, ReplicaOptions, Upstream};
 use crate::store::crash_disk::CrashDisk;
 
@@ -219,6 +220,49 @@ fn server_registers_as_soon_as_its_session_is_open() {
         let is_registered = deployment.read_ledger(|ledger| ledger.with_table(is_listed));
         machine.kill(deployment, CrashDisk::kill_process);
         assert_eq!(is_registered, Some(true));
+    });
+}
+
+/// Opens `count` gates, each of which campaigns for a lease of its own.
+fn hold_gates(process: &Process, count: usize) -> Vec<Gate> {
+    let hold = |number| {
+        let name = format!("gate{number}");
+        let gate = process.node.get().unwrap().gate(&name, &Config::new()).unwrap();
+        gate.hold(name.as_bytes(), 10 * SECOND).unwrap();
+        gate
+    };
+    (0..count).map(hold).collect()
+}
+
+#[test]
+fn outage_does_not_multiply_the_campaigns() {
+    const GATES: usize = 200;
+    run(2, async move |deployment| {
+        *lock(&deployment.quiet_until) = Instant::now() + 3_600 * SECOND;
+        let leader = deployment.leader().unwrap();
+        let operations = || leader.consensus.get().unwrap().proposal_count().unwrap();
+        deployment.members.iter().for_each(|member| deployment.network.cut(OPERATOR, member));
+        let gates = deployment.call(OPERATOR, |process| hold_gates(process, GATES)).await;
+        sleep(4 * SECOND).await;
+        let before = operations();
+        deployment.heal(&deployment.names());
+        sleep(3 * SECOND).await;
+        assert!(gates.iter().all(|gate| gate.check().is_ok()));
+        // Each gate announces its lease, requests it, and renews it if the grant was late.
+        let count = operations() - before;
+        assert!(count < 5 * GATES as u64, "{count} operations");
+    });
+}
+
+#[test]
+fn standbys_do_not_delay_a_campaign_for_a_free_lease() {
+    run(2, async move |deployment| {
+        let primaries = deployment.call(OPERATOR, |process| hold_gates(process, 40)).await;
+        sleep(SECOND).await;
+        let standbys = deployment.call(APPLICATION, |process| hold_gates(process, 41)).await;
+        sleep(SECOND).await;
+        let open = |gates: &[Gate]| gates.iter().filter(|gate| gate.check().is_ok()).count();
+        assert_eq!((open(&primaries), open(&standbys)), (40, 1));
     });
 }
 
