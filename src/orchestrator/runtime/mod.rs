@@ -349,7 +349,7 @@ impl Session {
         private_node: Option<Node>,
     ) -> Result<Orchestrator> {
         self.context.engine.check_can_store("schedules")?;
-        let wake = Arc::<WakeSignal>::default();
+        let wake = self.state.wake_on_open();
         let core = Arc::new(OrchestratorCore {
             session: self.clone(),
             host: host.clone(),
