@@ -165,7 +165,10 @@ def encrypted_key(ca, *options):
 def signed_with_sha512(ca):
     files, signed = ca.member("a"), ca.root / "sha512.pem"
     issuer = ("-CA", str(ca.certificate), "-CAkey", str(ca.certificate.with_suffix(".key")))
-    openssl("x509", "-sha512", *issuer, "-in", files["tls_cert"], "-out", str(signed))
+    request, name = str(ca.root / "request"), "subjectAltName=URI:tenure://tenure/a"
+    openssl("req", "-new", "-key", files["tls_key"], "-subj", "/CN=a", "-out", request)
+    options = ("-in", request, "-extfile", "/dev/stdin", "-out", str(signed))
+    openssl("x509", "-req", "-sha512", *issuer, *options, stdin=name)
     return {**files, "tls_cert": signed}
 
 
