@@ -73,7 +73,8 @@ class Round:
         # A lock service has only exclusive locks, and shows neither its queue nor its changes.
         self.has_ledger, self.bulk_sizes = has_ledger, bulk_sizes
         has_lines = nodes[0].status()["engine"] in {"durable", "client"}
-        self.node, self.model, self.gates, self.serial = nodes[0], LockModel(has_lines=has_lines), [], 0
+        self.model = LockModel(has_lines=has_lines)
+        self.node, self.gates, self.serial = nodes[0], [], 0
         self.keys = [f"{name}/key/{letter}" for letter in "abc"]
         self.sessions = [self.node, self.new_session(0), self.new_session(-1)]
         self.threads = ThreadPoolExecutor(64)
