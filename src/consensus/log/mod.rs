@@ -19,6 +19,7 @@ use crate::base::thread::JoinHandle;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -31,6 +32,7 @@ use tokio::sync::oneshot;
 use self::disk_space::DiskSpace;
 use self::encoding::{RaftPosition, StoredVote};
 use self::journal::{JournalIndex, RecordLocation};
+use super::runtime::now;
 use super::types::{Entry, RaftEntryId, TypeConfig, Vote};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
@@ -94,6 +96,8 @@ struct RaftLogState {
     failure: Arc<OnceLock<Error>>,
     /// Number of entries appended since `append` last wrote a state record.
     entries_since_state_record: u64,
+    /// See [`RaftLog::flush_latency`].
+    flush_micros: Arc<AtomicU64>,
     #[cfg(test)]
     sync_time: Duration,
 }
@@ -151,6 +155,7 @@ impl RaftLog {
             writer,
             failure,
             entries_since_state_record: 0,
+            flush_micros: Arc::default(),
             #[cfg(test)]
             sync_time: Duration::ZERO,
         })))
@@ -169,6 +174,11 @@ impl RaftLog {
     /// Returns the number of entries and their total size in bytes.
     pub fn size(&self) -> (u64, u64) {
         self.lock().index.size()
+    }
+
+    /// Returns how long the last append took to become durable.
+    pub fn flush_latency(&self) -> Duration {
+        Duration::from_micros(self.lock().flush_micros.load(Relaxed))
     }
 
     /// Returns the position of the last purged entry.
@@ -359,8 +369,11 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             inner.entries_since_state_record = 0;
             records.push(inner.index.state_record().map_err(|e| to_io(&e))?.0);
         }
-        let on_written: FlushCallback =
-            Box::new(move |result| callback.io_completed(result.clone().map_err(|e| to_io(&e))));
+        let (started, flush_micros) = (now(), inner.flush_micros.clone());
+        let on_written: FlushCallback = Box::new(move |result| {
+            flush_micros.store((now() - started).as_micros() as u64, Relaxed);
+            callback.io_completed(result.clone().map_err(|e| to_io(&e)));
+        });
         #[cfg(test)]
         let on_written = inspection::delay_callback(inner.sync_time, on_written);
         inner.writer.submit(LogJob::Write { records, purge: None, callback: on_written });

@@ -195,8 +195,8 @@ fn start_forwarding(core: &Arc<MemberCore>, leader: u64, mut batch: OperationBat
 
 /// Dequeues the operations of the next entry.
 pub(crate) fn take_entry(core: &MemberCore) -> Option<OperationBatch> {
-    let live = core.shared.live();
-    core.queue.take(&|request| live.state.ledger.cost(request))
+    let (disk_latency, live) = (core.shared.log.flush_latency(), core.shared.live());
+    core.queue.take(&|request| live.state.ledger.cost(request), disk_latency)
 }
 
 /// Returns whether another entry may start now. If the entry may start at a known later time,

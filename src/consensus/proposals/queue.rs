@@ -49,6 +49,9 @@ const PROPOSE_DEPTH: usize = 2;
 const FORWARD_DEPTH: usize = 4;
 /// Limit on the cost of the cheap operations in flight, and on that of the costly ones.
 const IN_FLIGHT_BUDGET: Duration = ENTRY_BUDGET.saturating_mul(3);
+/// On a slow disk, the leader's limits grow to a third of the disk's latency, up to this. The
+/// members would otherwise be idle for most of each commit, while operations time out in the queue.
+const IN_FLIGHT_BUDGET_MAX: Duration = IN_FLIGHT_BUDGET.saturating_mul(4);
 /// Shortest interval between batches while the normal number of batches is already in flight; see
 /// [`next_batch_at`].
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
@@ -429,7 +432,8 @@ impl ProposalQueue {
 
     /// On the leader: dequeues the operations of the next entry. Returns `None` if all have to wait
     /// for an entry in flight, or for [`ProposalQueue::pause_end`].
-    pub fn take(&self, estimate: Estimate<'_>) -> Option<OperationBatch> {
+    pub fn take(&self, estimate: Estimate<'_>, disk_latency: Duration) -> Option<OperationBatch> {
+        let budget = (disk_latency / 3).clamp(IN_FLIGHT_BUDGET, IN_FLIGHT_BUDGET_MAX);
         let mut inner = self.lock();
         let cheap: Duration = inner.in_flight.values().map(|batch| batch.cheap).sum();
         let costly: Duration = inner.in_flight.values().map(|batch| batch.costly).sum();
@@ -438,14 +442,14 @@ impl ProposalQueue {
         inner.take_renewals(&mut batch);
         inner.take_ordered(&mut batch, estimate);
         if inner.ordered.is_empty() {
-            if cheap < IN_FLIGHT_BUDGET {
+            if cheap < budget {
                 inner.take_cheap(&mut batch, estimate);
             }
-            if costly + batch.costly < IN_FLIGHT_BUDGET && inner.pause.end().is_none() {
+            if costly + batch.costly < budget && inner.pause.end().is_none() {
                 inner.take_costly(&mut batch, estimate);
             }
         }
-        inner.is_congested = inner.size().ops > 0 || cheap >= IN_FLIGHT_BUDGET;
+        inner.is_congested = inner.size().ops > 0 || cheap >= budget;
         (!batch.requests.is_empty()).then_some(batch)
     }
 

@@ -68,12 +68,12 @@ impl Queue {
     }
 
     fn take(&self) -> OperationBatch {
-        self.0.take(&estimate).unwrap()
+        self.0.take(&estimate, Duration::ZERO).unwrap()
     }
 
     /// Takes the next entry, and leaves it in flight. Returns its sequence numbers.
     fn propose(&self) -> Option<Vec<u64>> {
-        let batch = self.0.take(&estimate)?;
+        let batch = self.0.take(&estimate, Duration::ZERO)?;
         let seqs = seqs(&batch);
         self.0.track_in_flight(batch);
         Some(seqs)
@@ -175,7 +175,7 @@ fn release_takes_no_costly_work_ahead_and_overtakes_no_waiting_client() {
     assert!(!queue.submit_ordered("a", 1));
     drop(queue.take());
     assert!(!queue.submit_ordered("b", 2));
-    while queue.0.take(&estimate).is_some() {}
+    while queue.0.take(&estimate, Duration::ZERO).is_some() {}
     assert!(queue.submit_ordered("b", 3));
 }
 

@@ -285,7 +285,7 @@ fn recovery_from_a_pause(seed: u64, kills: bool) {
         let recovery = time_to_write(&groups).await;
         machines.iter().for_each(|machine| machine.kill(deployment, CrashDisk::kill_process));
         println!("{size} groups write again after {recovery:?}");
-        assert!(recovery.is_some_and(|recovery| recovery <= 20 * SECOND));
+        assert!(recovery.is_some_and(|recovery| recovery <= 10 * SECOND));
     });
 }
 
