@@ -1,6 +1,8 @@
 //! The lowest layer: IDs, errors, configuration, clocks, randomness and serialization. It depends
 //! on no other layer.
 
+#[cfg(feature = "cluster")]
+pub(crate) mod account;
 #[cfg(test)]
 pub(crate) mod captured_log;
 pub mod change_feed;

@@ -42,10 +42,15 @@ use super::types::{MemberIdentity, ProposalResponder, TypeConfig};
 use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, Result, Status};
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{Ledger, Op, Outcome, Request};
 
 /// Read-index requests may fill half of the connection to the leader, which also carries renewals.
 const READ_INDEX_REQUESTS: usize = 2_048;
+
+/// On the leader: admits an operation that another member has forwarded for the named client, or
+/// returns the error with which it fails. The result is kept until the operation ends.
+pub(crate) type ClientAdmission =
+    Box<dyn Fn(&str, &Ledger, &Request) -> Result<Box<dyn Send>> + Send + Sync>;
 
 /// This node's view of its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +151,7 @@ pub(crate) struct MemberCore {
     pub incoming_snapshot: tokio::sync::Mutex<Option<IncomingSnapshot>>,
     /// Admission state for nodes outside the local membership.
     pub admission: AdmissionState,
+    pub client_admission: OnceLock<ClientAdmission>,
     /// Counter that makes snapshot transfer IDs unique.
     pub next_transfer_id: AtomicU64,
     /// Number of leaders that this member has seen since it started.
@@ -202,6 +208,7 @@ impl MemberCore {
             stopped: watch::Sender::new(None),
             incoming_snapshot: tokio::sync::Mutex::default(),
             admission: AdmissionState::default(),
+            client_admission: OnceLock::new(),
             next_transfer_id: AtomicU64::new(1),
             leader_changes: AtomicU64::new(0),
             options,

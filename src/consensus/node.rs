@@ -701,6 +701,13 @@ impl ConsensusHandle {
         linearize(&self.core()?).await
     }
 
+    /// Sets the check of the clients' operations that other members forward. Call this once.
+    pub(crate) fn admit_forwarded_with(&self, admission: super::core::ClientAdmission) {
+        if let Ok(core) = self.core() {
+            core.client_admission.get_or_init(|| admission);
+        }
+    }
+
     /// Returns the member's record of its steps.
     pub(crate) fn steps(&self) -> Result<Arc<Steps>> {
         Ok(self.core()?.shared.steps.clone())

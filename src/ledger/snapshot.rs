@@ -66,6 +66,8 @@ pub(super) enum SnapshotPart {
     /// later log entries. Holds the lower bounds that keep the ledger from repeating what those
     /// entries may have done.
     Floors(RecoveryFloors),
+    /// Lock-delays, each with the session name that it is charged to. Since level 3.
+    ChargedDelays(Vec<(DelayImage, String)>),
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -195,8 +197,13 @@ impl Ledger {
         split_by(codec::length, sessions, PART_ITEMS, |part| out(SnapshotPart::Sessions(part)))?;
         let records = self.locks.record_images(&self.sessions);
         split_by(codec::length, records, PART_ITEMS, |part| out(SnapshotPart::Records(part)))?;
-        let delays = self.locks.delay_images();
-        split_by(codec::length, delays, PART_ITEMS, |part| out(SnapshotPart::Delays(part)))?;
+        let delays = self.locks.delay_images(&self.sessions);
+        let plain = delays.clone().filter_map(|(image, owner)| owner.is_none().then_some(image));
+        split_by(codec::length, plain, PART_ITEMS, |part| out(SnapshotPart::Delays(part)))?;
+        let charged = delays.filter_map(|(image, owner)| Some((image, owner?.to_owned())));
+        split_by(codec::length, charged, PART_ITEMS, |part| {
+            out(SnapshotPart::ChargedDelays(part))
+        })?;
         for group in self.locks.group_images() {
             out(SnapshotPart::Group(group))?;
         }
@@ -323,7 +330,14 @@ impl Restore {
             SnapshotPart::Delays(images) => {
                 let mut events = Vec::new();
                 let Executor { locks, mut cx } = ledger.executor(None, &mut events);
-                images.iter().for_each(|image| locks.load_delay(&mut cx, image));
+                images.iter().for_each(|image| locks.load_delay(&mut cx, image, None));
+            }
+            SnapshotPart::ChargedDelays(images) => {
+                let mut events = Vec::new();
+                let Executor { locks, mut cx } = ledger.executor(None, &mut events);
+                images
+                    .iter()
+                    .for_each(|(image, name)| locks.load_delay(&mut cx, image, Some(name)));
             }
             SnapshotPart::Group(image) => ledger.locks.load_group(image),
             SnapshotPart::Component(part) => ledger.components.load_snapshot_part(part),

@@ -9,19 +9,20 @@
 //! *payload cap*, the maximum message size. Incoming connections from non-members also share the
 //! *client memory budget*, a limit on the total size of their buffers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::AbortHandle;
 
+use crate::base::account::{Account, Charge, Holding};
 use crate::base::codec::EnvelopeKind;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
@@ -36,6 +37,9 @@ use super::transport::InputWatch;
 
 /// [`Connection::responses_sent`] waits while more than this many bytes are unsent.
 const BACKLOG: usize = 64 << 10;
+/// Replaces [`ConnectionLimits::in_bytes`] while a client strains the memory budget. It allows a
+/// few small requests, so that one slow request does not hold up a renewal.
+const STRAINED_IN_BYTES: usize = 8 << 10;
 
 /// Per-connection limits.
 #[derive(Clone, Debug)]
@@ -43,7 +47,7 @@ pub struct ConnectionLimits {
     /// Send buffer limit, in bytes. When the buffer is full, new calls and events fail and
     /// responses wait.
     pub out_bytes: usize,
-    /// Maximum total size of the requests that handlers still hold, in bytes. Reading pauses above
+    /// Maximum total size of a non-member's unanswered requests, in bytes. Reading pauses above
     /// this limit.
     pub in_bytes: usize,
     /// Maximum number of in-flight requests.
@@ -134,34 +138,8 @@ pub trait ConnectionHandler: Send + Sync + 'static {
 pub struct IncomingRequest {
     /// The method being called.
     pub method: Method,
-    /// Request payload. It counts against [`ConnectionLimits::in_bytes`] until the request is
-    /// dropped.
+    /// Request payload. Its size is charged until the request has been answered.
     pub body: Bytes,
-    _charge: RequestBytesReservation,
-}
-
-impl IncomingRequest {
-    pub(super) fn new(core: &Arc<ConnectionCore>, method: Method, body: Bytes) -> IncomingRequest {
-        let bytes = body.len();
-        core.state().request_bytes += bytes;
-        IncomingRequest {
-            method,
-            body,
-            _charge: RequestBytesReservation { core: core.clone(), bytes },
-        }
-    }
-}
-
-#[derive(Debug)]
-struct RequestBytesReservation {
-    core: Arc<ConnectionCore>,
-    bytes: usize,
-}
-
-impl Drop for RequestBytesReservation {
-    fn drop(&mut self) {
-        self.core.release_request_bytes(self.bytes);
-    }
 }
 
 /// Identity of a connection's peer.
@@ -197,11 +175,13 @@ pub(super) struct OutstandingCall {
 pub(super) struct ConnectionState {
     pub out: Vec<u8>,
     pub driver: Option<Waker>,
-    pub space_waiters: VecDeque<Waker>,
+    /// Whether a task may be waiting for [`ConnectionCore::space`].
+    pub is_space_awaited: bool,
     pub last_id: u64,
     pub outstanding: BTreeMap<u64, OutstandingCall>,
     pub serving: BTreeMap<u64, AbortHandle>,
-    pub request_bytes: usize,
+    request_bytes: usize,
+    response_bytes: usize,
     pub is_read_paused: bool,
     pub close_reason: Option<Error>,
     /// The stream and its buffers, while no thread is using them.
@@ -232,9 +212,12 @@ pub(super) struct ConnectionCore {
     /// The circuit breaker to notify of received data and failures, if this connection has a
     /// breaker.
     pub breaker: Option<Arc<CircuitBreaker>>,
+    /// See [`Connection::charge_to`].
+    account: OnceLock<Arc<Account>>,
     buffered: AtomicUsize,
-    response_bytes: AtomicUsize,
     state: Mutex<ConnectionState>,
+    /// Notified as the send buffer drains. Unlike a list of wakers, it forgets a cancelled task.
+    space: Notify,
     closed: watch::Sender<bool>,
 }
 
@@ -259,7 +242,6 @@ impl ConnectionCore {
         breaker: Option<Arc<CircuitBreaker>>,
     ) -> Arc<ConnectionCore> {
         let (closed, state) = (watch::Sender::new(false), Mutex::default());
-        let (buffered, response_bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
         Arc::new(ConnectionCore {
             id,
             side,
@@ -269,9 +251,10 @@ impl ConnectionCore {
             handler,
             budget,
             breaker,
-            buffered,
-            response_bytes,
+            account: OnceLock::new(),
+            buffered: AtomicUsize::new(0),
             state,
+            space: Notify::new(),
             closed,
         })
     }
@@ -283,47 +266,58 @@ impl ConnectionCore {
 
     /// Returns the bytes that this connection has charged to the client memory budget.
     pub fn charged_bytes(&self) -> usize {
-        self.buffered.load(Relaxed) + self.response_bytes.load(Relaxed)
+        let state = self.state();
+        self.buffered.load(Relaxed) + state.request_bytes + state.response_bytes
     }
 
-    /// Updates the bytes that this connection counts against the memory budget shared by all
-    /// clients. The total is the size of the buffers in `state` plus `driver_bytes`, the I/O task's
+    fn change_charge(&self, before: usize, after: usize) {
+        if let Some(budget) = &self.budget {
+            budget.change(self.account.get().map(Arc::as_ref), before, after);
+        }
+    }
+
+    /// Updates the charge for the send buffer in `state`, and for `driver_bytes`, the I/O task's
     /// own buffers.
     pub fn update_charge(&self, state: &ConnectionState, driver_bytes: usize) {
-        let Some(budget) = &self.budget else { return };
-        let charge = if state.close_reason.is_some() {
-            0
-        } else {
-            driver_bytes + state.out.len() + state.request_bytes
-        };
-        budget.change(self.buffered.swap(charge, Relaxed), charge);
+        if self.is_budgeted() {
+            let is_open = state.close_reason.is_none();
+            let charge = if is_open { driver_bytes + state.out.len() } else { 0 };
+            self.change_charge(self.buffered.swap(charge, Relaxed), charge);
+        }
     }
 
-    /// Charges a response to the client memory budget while the response waits for send buffer
-    /// space. Dropping the returned guard removes the charge.
-    pub fn charge_response(self: &Arc<ConnectionCore>, bytes: usize) -> ResponseCharge {
-        if let Some(budget) = &self.budget {
-            self.response_bytes.fetch_add(bytes, Relaxed);
-            budget.change(0, bytes);
+    /// Charges a buffer to the client memory budget, if this connection is subject to it.
+    pub fn charge(self: &Arc<Self>, buffer: Buffer, bytes: usize) -> Option<BufferCharge> {
+        self.is_budgeted().then(|| {
+            *self.state().bytes_of(buffer) += bytes;
+            self.change_charge(0, bytes);
+            BufferCharge { core: self.clone(), buffer, bytes }
+        })
+    }
+
+    /// Returns whether the connection must answer requests before it accepts more. If so, the end
+    /// of the next request wakes the driver.
+    pub fn pause_if_full(&self) -> bool {
+        let Some(budget) = &self.budget else { return false };
+        let is_strained = self.account.get().is_some_and(|account| budget.is_strained_by(account));
+        let limit = if is_strained { STRAINED_IN_BYTES } else { self.limits.in_bytes };
+        let mut state = self.state();
+        state.is_read_paused = state.request_bytes > limit;
+        state.is_read_paused
+    }
+
+    /// Makes the tasks that wait for the send buffer check it again.
+    pub fn announce_space(&self, mut state: MutexGuard<'_, ConnectionState>) {
+        if std::mem::take(&mut state.is_space_awaited) {
+            drop(state);
+            self.space.notify_waiters();
         }
-        ResponseCharge { core: self.clone(), bytes }
     }
 
     pub fn state(&self) -> MutexGuard<'_, ConnectionState> {
         // Only code in `net` runs under this lock. Handlers never run under it, so a handler panic
         // cannot leave the state inconsistent.
         lock(&self.state)
-    }
-
-    /// Records that a handler dropped a request of `bytes` bytes. Resumes paused reading once usage
-    /// is back within the limit.
-    pub fn release_request_bytes(&self, bytes: usize) {
-        let mut state = self.state();
-        state.request_bytes = state.request_bytes.saturating_sub(bytes);
-        if state.is_read_paused && state.request_bytes <= self.limits.in_bytes {
-            state.is_read_paused = false;
-            state.wake_driver();
-        }
     }
 
     /// Queues a frame without waking the driver. Fails if the send buffer is full.
@@ -397,11 +391,11 @@ impl ConnectionCore {
             .clone();
         let (outstanding, serving) =
             (std::mem::take(&mut state.outstanding), std::mem::take(&mut state.serving));
-        let space_waiters = std::mem::take(&mut state.space_waiters);
         let driver = state.idle_driver.take();
-        drop(state);
+        // The charge has ended, and handles may keep the state alive for a while.
+        state.out = Vec::new();
+        self.announce_space(state);
         drop(driver);
-        space_waiters.into_iter().for_each(Waker::wake);
         if let Some(breaker) = &self.breaker
             && !outstanding.is_empty()
             && reason.status() == Status::Unavailable
@@ -422,37 +416,59 @@ impl ConnectionCore {
 
     /// Waits until `condition` holds. The condition is rechecked as the send buffer drains.
     async fn wait_until(&self, condition: impl Fn(&ConnectionState) -> bool) -> Result<()> {
-        std::future::poll_fn(|cx| {
-            let mut state = self.state();
-            if let Some(error) = &state.close_reason {
-                return std::task::Poll::Ready(Err(error.clone()));
-            }
-            if condition(&state) {
-                return std::task::Poll::Ready(Ok(()));
-            }
-            if !state.space_waiters.iter().any(|waker| waker.will_wake(cx.waker())) {
-                state.space_waiters.push_back(cx.waker().clone());
-            }
-            std::task::Poll::Pending
-        })
-        .await
+        loop {
+            let changed = {
+                let mut state = self.state();
+                if let Some(error) = &state.close_reason {
+                    return Err(error.clone());
+                }
+                if condition(&state) {
+                    return Ok(());
+                }
+                state.is_space_awaited = true;
+                // It receives `notify_waiters` from its creation on, so no change is missed.
+                self.space.notified()
+            };
+            changed.await;
+        }
     }
 }
 
-/// Charges a response to the client memory budget while the response waits for send buffer space.
-pub(super) struct ResponseCharge {
+/// Memory that a connection's requests hold outside its own buffers.
+#[derive(Clone, Copy)]
+pub(super) enum Buffer {
+    /// A request that has not been answered.
+    Request,
+    /// A response that waits for space in the send buffer.
+    Response,
+}
+
+impl ConnectionState {
+    fn bytes_of(&mut self, buffer: Buffer) -> &mut usize {
+        match buffer {
+            Buffer::Request => &mut self.request_bytes,
+            Buffer::Response => &mut self.response_bytes,
+        }
+    }
+}
+
+/// Counts against the client memory budget until it is dropped.
+pub(super) struct BufferCharge {
     core: Arc<ConnectionCore>,
+    buffer: Buffer,
     bytes: usize,
 }
 
-impl Drop for ResponseCharge {
+impl Drop for BufferCharge {
     fn drop(&mut self) {
-        if let Some(budget) = &self.core.budget {
-            self.core.response_bytes.fetch_sub(self.bytes, Relaxed);
-            budget.change(self.bytes, 0);
-            // `responses_sent` also counts these bytes, so its waiters must recheck.
-            let waiting = std::mem::take(&mut self.core.state().space_waiters);
-            waiting.into_iter().for_each(Waker::wake);
+        self.core.change_charge(self.bytes, 0);
+        let mut state = self.core.state();
+        *state.bytes_of(self.buffer) -= self.bytes;
+        match self.buffer {
+            Buffer::Request if state.is_read_paused => state.wake_driver(),
+            Buffer::Request => {}
+            // `responses_sent` also counts these bytes.
+            Buffer::Response => self.core.announce_space(state),
         }
     }
 }
@@ -502,9 +518,18 @@ impl Connection {
     /// # Errors
     /// The close reason, if the connection is closed.
     pub async fn responses_sent(&self) -> Result<()> {
-        self.0
-            .wait_until(|state| state.out.len() + self.0.response_bytes.load(Relaxed) <= BACKLOG)
-            .await
+        self.0.wait_until(|state| state.out.len() + state.response_bytes <= BACKLOG).await
+    }
+
+    /// Charges the connection's buffers to an account, and returns the charge for the connection
+    /// itself. Call this once, from [`ConnectionHandler::opened`].
+    pub(crate) fn charge_to(&self, account: Arc<Account>) -> Charge {
+        self.0.account.get_or_init(|| account).charge([(Holding::Connections, 1)])
+    }
+
+    /// Charges memory that a request needs beyond its payload, until the result is dropped.
+    pub(crate) fn charge_request(&self, bytes: usize) -> impl Send + use<> {
+        self.0.charge(Buffer::Request, bytes)
     }
 
     /// Queues a one-way event. Delivery is not acknowledged.

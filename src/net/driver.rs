@@ -13,7 +13,7 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -24,7 +24,7 @@ use crate::base::codec::EnvelopeKind;
 use crate::base::{Error, Result, Status, task};
 
 use super::connection::{
-    Connection, ConnectionCore, ConnectionSide, IncomingRequest, InputTurn, OutstandingCall,
+    Buffer, Connection, ConnectionCore, ConnectionSide, IncomingRequest, InputTurn, OutstandingCall,
 };
 use super::frame::{self, Frame, Method};
 use super::now;
@@ -39,7 +39,11 @@ const READS_PER_POLL: usize = 16;
 const RETAINED_CAPACITY: usize = 1 << 20;
 /// Replaces [`RETAINED_CAPACITY`] on client connections. It is smaller because there may be
 /// thousands of them.
-const RETAINED_CAPACITY_CLIENT: usize = 32 << 10;
+const RETAINED_CAPACITY_CLIENT: usize = READ_MIN;
+/// What TLS buffers for a peer that does not read, in bytes.
+const TLS_BUFFER_BYTES: usize = 64 << 10;
+/// The memory of a request's task, without the handler's future.
+const TASK_BYTES: usize = 1 << 10;
 /// Chunk size for responses that do not fit in one frame, in bytes.
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -49,6 +53,8 @@ pub(super) struct ConnectionDriver {
     input: BytesMut,
     /// A frame that a borrower has left to the task. It precedes `input`.
     left_frame: Option<Frame>,
+    /// The greatest length of `input` since it was allocated.
+    input_peak: usize,
     /// Set while the handler makes the input wait.
     input_turn: Option<InputTurn>,
     writing: Vec<u8>,
@@ -180,6 +186,7 @@ impl ConnectionDriver {
             stream,
             input: BytesMut::new(),
             left_frame: None,
+            input_peak: 0,
             input_turn: None,
             writing: Vec::new(),
             retained_capacity,
@@ -214,9 +221,7 @@ impl ConnectionDriver {
                     self.flushed = true;
                     continue;
                 }
-                let space_waiters = std::mem::take(&mut state.space_waiters);
-                drop(state);
-                space_waiters.into_iter().for_each(Waker::wake);
+                self.core.announce_space(state);
                 self.flushed = false;
             }
             let chunk = &self.writing[self.written..];
@@ -262,10 +267,14 @@ impl ConnectionDriver {
     }
 
     /// Dispatches the complete frames in the buffer. Is pending while the handler makes them wait,
-    /// or if a borrower must leave a frame to the task.
+    /// while the unanswered requests are too large, or if a borrower must leave a frame to the
+    /// task.
     fn poll_dispatch(&mut self, cx: &mut Context<'_>, runner: Runner) -> Poll<Result<()>> {
         loop {
             std::task::ready!(self.poll_input_turn(cx));
+            if self.core.pause_if_full() {
+                return Poll::Pending;
+            }
             let start = now();
             let Some(frame) = self.next_frame()? else { return Poll::Ready(Ok(())) };
             if runner == Runner::Borrower && frame.kind != EnvelopeKind::NetResponse {
@@ -278,20 +287,12 @@ impl ConnectionDriver {
     }
 
     /// Reads and dispatches frames until no input is available or [`READS_PER_POLL`] is reached.
-    /// Pauses if handlers hold too many request bytes.
     fn read(&mut self, cx: &mut Context<'_>, runner: Runner) -> Result<()> {
         if self.poll_dispatch(cx, runner)?.is_pending() {
             return Ok(());
         }
         // Clients get fewer reads per poll, so that they cannot delay traffic between members.
         for _ in 0..if self.core.is_budgeted() { 2 } else { READS_PER_POLL } {
-            {
-                let mut state = self.core.state();
-                if state.request_bytes > self.core.limits.in_bytes {
-                    state.is_read_paused = true;
-                    return Ok(());
-                }
-            }
             // Grow the buffer with the data actually received, not with a frame's declared length.
             self.input.reserve(self.input.len().clamp(READ_MIN, READ_MAX));
             let start = now();
@@ -307,6 +308,7 @@ impl ConnectionDriver {
                     ));
                 }
                 Ok(_) => {
+                    self.input_peak = self.input_peak.max(self.input.len());
                     self.last_received = now();
                     self.core
                         .breaker
@@ -354,22 +356,36 @@ impl ConnectionDriver {
         Ok(())
     }
 
+    /// Frees the memory of frames that have been dispatched. The buffer's capacity does not show
+    /// that memory, and one byte of the next frame would keep all of it.
+    fn trim_input(&mut self) {
+        if self.input_peak > self.retained_capacity && self.input.len() <= self.input_peak / 2 {
+            self.input = BytesMut::from(&self.input[..]);
+            self.input_peak = self.input.len();
+        }
+    }
+
     fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         loop {
             self.poll_timer(cx)?;
             self.read(cx, Runner::Task)?;
             // Write after reading, because reading often queues an immediate reply.
             let blocked = self.poll_write(cx)?.is_pending();
-            if self.input.is_empty() && self.input.capacity() > self.retained_capacity {
-                self.input = BytesMut::new();
-            }
+            self.trim_input();
+            let unsent = self.writing.len() + if blocked { TLS_BUFFER_BYTES } else { 0 };
             let mut state = self.core.state();
-            self.core.update_charge(&state, self.input.len() + self.writing.len());
+            self.core.update_charge(&state, self.input.len() + unsent);
             if let Some(error) = &state.close_reason {
                 return Poll::Ready(Err(error.clone()));
             }
             if blocked || state.out.is_empty() {
                 state.driver = Some(cx.waker().clone());
+                let was_paused = state.is_read_paused;
+                drop(state);
+                // A request that ended during this poll had no waker to resume the input with.
+                if was_paused && !self.core.pause_if_full() {
+                    cx.waker().wake_by_ref();
+                }
                 return Poll::Pending;
             }
         }
@@ -418,7 +434,7 @@ fn dispatch_frame(core: &Arc<ConnectionCore>, frame: Frame) -> Result<()> {
                 return Ok(());
             }
             drop(state);
-            serve(core, id, IncomingRequest::new(core, method, payload));
+            serve(core, id, IncomingRequest { method, body: payload });
         }
         (EnvelopeKind::NetResponsePart, ConnectionSide::Dialler) => {
             if let Some(call) = core.state().outstanding.get_mut(&id) {
@@ -519,17 +535,20 @@ async fn send_chunks(core: &ConnectionCore, id: u64, body: &mut Bytes) -> Result
 }
 
 fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
-    let from = Connection(core.clone());
+    let (from, length) = (Connection(core.clone()), request.body.len());
     let reply = core.handler.handle(from, request);
+    // The handler keeps the request in some form until it responds.
+    let charge = core.charge(Buffer::Request, length + size_of_val(&*reply) + TASK_BYTES);
     let guard = RequestGuard { core: core.clone(), id, responded: false };
     // Hold the lock until the task is registered in `state.serving`. Otherwise the task could
     // finish first, and its entry would never be removed.
     let mut state = core.state();
     let task = task::spawn(async move {
+        let _charge = charge;
         let mut response = reply.await;
         let core = guard.core.clone();
         if let Ok(body) = &mut response {
-            let _charge = core.charge_response(body.len());
+            let _charge = core.charge(Buffer::Response, body.len());
             if send_chunks(&core, id, body).await.is_err()
                 || core.wait_for_space(body.len()).await.is_err()
             {

@@ -4,18 +4,19 @@
 //! A *quota* is the percentage of a cluster or member limit that one client may use. A request's
 //! *demand* is the amount of quota that it would use once applied. The ledger's usage counts cover
 //! only applied requests. The member therefore also tracks the demand of the requests it has
-//! admitted but not yet applied, so that a client cannot exceed its quota by pipelining requests to
-//! this member.
+//! admitted but not yet applied, so that a client cannot exceed its quota by pipelining requests.
+//!
+//! A follower's copy of the ledger may be stale, and a follower does not know what the other members
+//! have admitted. The leader therefore admits each forwarded operation again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::Semaphore;
-
+use crate::base::account::{Account, Charge, Holding};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result};
-use crate::consensus::QueueBounds;
+use crate::consensus::{ClientName, QueueBounds};
 use crate::ledger::replication::GroupId;
 use crate::ledger::{
     AclOp, AclTable, Caller, ClaimOp, ClientOp, CommandSource, ComponentOp, Demand, Ledger, Op,
@@ -23,77 +24,51 @@ use crate::ledger::{
 };
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
-/// Maximum number of concurrent client RPCs. Each RPC occupies one of the runtime's blocking
-/// threads. The limit leaves threads for RPCs from other members.
-pub(super) const CALLS_MAX: usize = 128;
+/// A component's operation is a tree of small values, which are about this many times larger in
+/// memory than encoded.
+const TREE_FACTOR: u64 = 8;
+/// What that adds to one operation at most. Its lists are limited, so the rest of it is text.
+const TREE_BYTES_MAX: u64 = 256 << 10;
 
-/// What one client is using on this member.
-#[derive(Debug, Default)]
-struct ClientLoad {
-    connections: usize,
-    /// Number of admitted requests that have not been applied yet.
-    requests: u64,
-    /// Encoded size of those requests.
-    bytes: u64,
-    /// Demand of those requests.
-    pending: Demand,
-    /// For each lock, how many of those requests may join the lock's wait queue.
-    waiters: HashMap<Key, u64>,
-    /// The client's quota in percent, and the semaphore that limits the client's concurrent RPCs to
-    /// that percentage of `CALLS_MAX`.
-    calls: Option<(u32, Arc<Semaphore>)>,
-}
+/// For each client and lock, how many admitted requests may join the lock's wait queue.
+type PendingWaiters = Mutex<HashMap<(ClientName, Key), u64>>;
 
-impl ClientLoad {
-    fn add(&mut self, cost: &RequestCost) {
-        self.requests += 1;
-        self.bytes += cost.bytes;
-        self.pending += cost.demand;
-        for key in &cost.queues {
-            *self.waiters.entry(key.clone()).or_default() += 1;
+/// Returns the memory of a queued operation, in bytes.
+fn queued_bytes(request: &Request) -> u64 {
+    let encoded = request.encoded_len() as u64;
+    match request.op {
+        Op::Component(_) | Op::Client(_) | Op::Audited(_) => {
+            (encoded * TREE_FACTOR).min(encoded + TREE_BYTES_MAX)
         }
-    }
-
-    fn subtract(&mut self, cost: &RequestCost) {
-        self.requests -= 1;
-        self.bytes -= cost.bytes;
-        self.pending -= cost.demand;
-        for key in &cost.queues {
-            match self.waiters.get_mut(key) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => _ = self.waiters.remove(key),
-            }
-        }
-    }
-
-    /// Checks that one more request fits within the client's quota of the *backlog*. The backlog is
-    /// the queue in which operations wait to be appended to the log.
-    fn check_backlog(&self, client: (&str, u32), op: &Op, bytes: u64) -> Result<()> {
-        let bounds = QueueBounds::default().for_op(op);
-        check_quota_of(("requests in flight", bounds.ops as u64), client, self.requests, 1)?;
-        // If the client has no request in flight, admit this request even if its size exceeds the
-        // quota.
-        let bytes = if self.requests == 0 { 0 } else { bytes };
-        check_quota_of(("bytes in flight", bounds.bytes as u64), client, self.bytes, bytes)
+        _ => encoded + (request.names_to_check() * size_of::<Key>()) as u64,
     }
 }
 
-#[derive(Debug, Default)]
-struct ClientLoads {
-    /// Total pending demand of all clients.
-    pending: Demand,
-    /// Keyed by the name in the client's certificate.
-    by_client: HashMap<String, ClientLoad>,
+/// Checks that one more operation fits within the client's quota of the *backlog*, the queue in
+/// which operations wait to be appended to the log.
+///
+/// A backlog is gone in moments, and clients take turns in it. So that a burst of one application
+/// does not fail, the quota applies only once half of the backlog is in use.
+fn check_backlog(account: &Account, percent: u32, op: &Op, bytes: u64) -> Result<()> {
+    let bounds = QueueBounds::default().for_op(op);
+    // If the client has no request in flight, admit this one even if its size exceeds the quota.
+    let bytes = if account.used(Holding::Operations) == 0 { 0 } else { bytes };
+    for (holding, name, max, more) in [
+        (Holding::Operations, "requests in flight", bounds.ops as u64, 1),
+        (Holding::OperationBytes, "bytes in flight", bounds.bytes as u64, bytes),
+    ] {
+        if account.used_by_all(holding) + more > max / 2 {
+            check_quota_of((name, max), (account.name(), percent), account.used(holding), more)?;
+        }
+    }
+    Ok(())
 }
 
-impl ClientLoads {
-    /// Lowers a client's load, and removes the client once it is idle.
-    fn release(&mut self, client: &str, release: impl FnOnce(&mut ClientLoad)) {
-        let Some(load) = self.by_client.get_mut(client) else { return };
-        release(load);
-        if load.connections == 0 && load.requests == 0 {
-            self.by_client.remove(client);
-        }
+fn pending_demand(used: impl Fn(Holding) -> u64) -> Demand {
+    Demand {
+        sessions: used(Holding::PendingSessions),
+        locks: used(Holding::PendingLocks),
+        lock_bytes: used(Holding::PendingLockBytes),
     }
 }
 
@@ -122,46 +97,26 @@ pub(crate) struct ClientAccess {
     /// Connection limit of the member, across all clients.
     connections_max: usize,
     clock: Arc<dyn Clock>,
-    loads: Arc<Mutex<ClientLoads>>,
+    waiters: Arc<PendingWaiters>,
 }
 
-/// The quota that a request uses until the request is applied.
-struct RequestCost {
-    bytes: u64,
-    demand: Demand,
+/// The quota that an admitted request uses until it is applied. Released on drop.
+pub(crate) struct Reservation {
+    charge: Charge<5>,
     /// The locks whose wait queues the request may join.
-    queues: Vec<Key>,
-}
-
-impl RequestCost {
-    fn of(ledger: &Ledger, request: &Request) -> RequestCost {
-        let (bytes, demand) = (request.encoded_len() as u64, Demand::of(request));
-        // A retry of an applied request consumes no additional quota.
-        if demand.is_none() || ledger.is_retry(request) {
-            return RequestCost { bytes, demand: Demand::default(), queues: Vec::new() };
-        }
-        let queues = match &request.op {
-            Op::Acquire { key, wait_ms: Some(1..), .. } => vec![key.clone()],
-            Op::AcquireAll { keys, wait_ms: Some(1..), .. } => keys.clone(),
-            _ => Vec::new(),
-        };
-        RequestCost { bytes, demand, queues }
-    }
-}
-
-/// Quota reservation of an admitted request. Released on drop.
-struct Reservation {
-    loads: Arc<Mutex<ClientLoads>>,
-    client: Option<String>,
-    cost: RequestCost,
+    queues: Option<(Arc<PendingWaiters>, Vec<Key>)>,
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut loads = lock(&self.loads);
-        loads.pending -= self.cost.demand;
-        if let Some(client) = &self.client {
-            loads.release(client, |load| load.subtract(&self.cost));
+        let Some((waiters, keys)) = self.queues.take() else { return };
+        let mut waiters = lock(&waiters);
+        for key in keys {
+            let queue = (self.charge.account().name().clone(), key);
+            match waiters.get_mut(&queue) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = waiters.remove(&queue),
+            }
         }
     }
 }
@@ -169,7 +124,7 @@ impl Drop for Reservation {
 /// A request that has passed admission. Keep this value alive until the request is applied or
 /// fails, because it holds the quota reservation.
 pub(crate) struct AdmittedRequest {
-    _reservation: Option<Reservation>,
+    _reservation: Reservation,
     /// The limits that the ledger enforces when it applies the request.
     caller: Option<Caller>,
     /// Whether the client lacks permission to see the holder of the requested lock.
@@ -251,7 +206,7 @@ impl ClientAccess {
             file_review: Mutex::new(Some(GroupId::default())),
             connections_max,
             clock,
-            loads: Arc::default(),
+            waiters: Arc::default(),
         }
     }
 
@@ -318,20 +273,34 @@ impl ClientAccess {
     pub fn admit(
         &self,
         ledger: &Ledger,
-        client: Option<&str>,
+        (client, account): (Option<&str>, &Arc<Account>),
         request: &Request,
     ) -> std::result::Result<AdmittedRequest, Denial> {
         let acl = self.effective_acl(ledger);
         acl.check_request(ledger, client, request).map_err(Denial::Rejected)?;
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
         self.check_claim(&request.op).map_err(Denial::Rejected)?;
-        let is_free = client.is_none() && Demand::of(request).is_none();
-        let reservation = (!is_free).then(|| self.reserve(ledger, &acl, client, request));
         Ok(AdmittedRequest {
-            _reservation: reservation.transpose()?,
+            _reservation: self.reserve(ledger, &acl, (client, account), request)?,
             caller: acl.caller(client, &request.op),
             hides_holder: acl.hides_holder(client, &request.op),
         })
+    }
+
+    /// On the leader: repeats the checks that depend on the ledger, for a request that another
+    /// member has admitted.
+    ///
+    /// # Errors
+    /// As for [`ClientAccess::admit`].
+    pub fn admit_forwarded(
+        &self,
+        ledger: &Ledger,
+        (client, account): (Option<&str>, &Arc<Account>),
+        proposal: &Request,
+    ) -> Result<Reservation> {
+        let acl = self.effective_acl(ledger);
+        acl.check_proposal(ledger, client, proposal)?;
+        Ok(self.reserve(ledger, &acl, (client, account), proposal)?)
     }
 
     /// If `op` claims a tick, checks the tick against this member's clock. The client's clock is
@@ -348,38 +317,54 @@ impl ClientAccess {
         &self,
         ledger: &Ledger,
         acl: &AclTable,
-        client: Option<&str>,
+        (client, account): (Option<&str>, &Arc<Account>),
         request: &Request,
     ) -> std::result::Result<Reservation, Denial> {
-        let (cost, idle) = (RequestCost::of(ledger, request), ClientLoad::default());
-        let mut loads = lock(&self.loads);
-        let own = client.and_then(|name| loads.by_client.get(name)).unwrap_or(&idle);
-        if !cost.demand.is_none() {
-            acl.check_quota(ledger, client, (loads.pending, own.pending), cost.demand)
-                .map_err(Denial::OverQuota)?;
-        }
+        let all = pending_demand(|holding| account.used_by_all(holding));
+        let own = pending_demand(|holding| account.used(holding));
+        let demand =
+            acl.check_quota(ledger, client, (all, own), request).map_err(Denial::OverQuota)?;
+        let (bytes, mut queues) = (queued_bytes(request), None);
         if let Some(client) = client {
-            own.check_backlog((client, acl.quota(client)), &request.op, cost.bytes)
+            check_backlog(account, acl.quota(client), &request.op, bytes)
                 .map_err(Denial::Rejected)?;
-            for key in &cost.queues {
-                let pending = own.waiters.get(key).copied().unwrap_or(0);
-                acl.check_wait_quota(ledger, client, key, pending).map_err(Denial::OverQuota)?;
+            let keys = match &request.op {
+                // A retry joins no queue.
+                _ if demand.is_none() => &[],
+                Op::Acquire { key, wait_ms: Some(1..), .. } => std::slice::from_ref(key),
+                Op::AcquireAll { keys, wait_ms: Some(1..), .. } => keys.as_slice(),
+                _ => &[],
+            };
+            if !keys.is_empty() {
+                self.reserve_waiters(ledger, acl, account.name(), keys)
+                    .map_err(Denial::OverQuota)?;
+                queues = Some((self.waiters.clone(), keys.to_vec()));
             }
-            loads.by_client.entry(client.to_owned()).or_default().add(&cost);
         }
-        loads.pending += cost.demand;
-        Ok(Reservation { loads: self.loads.clone(), client: client.map(str::to_owned), cost })
+        let charge = account.charge([
+            (Holding::Operations, 1),
+            (Holding::OperationBytes, bytes),
+            (Holding::PendingSessions, demand.sessions),
+            (Holding::PendingLocks, demand.locks),
+            (Holding::PendingLockBytes, demand.lock_bytes),
+        ]);
+        Ok(Reservation { charge, queues })
     }
 
-    /// Returns the semaphore that limits a connected client's concurrent RPCs. Its size is the
-    /// client's percentage of [`CALLS_MAX`].
-    pub fn call_slots(&self, acl: &AclTable, client: &str) -> Option<Arc<Semaphore>> {
-        let (mut loads, percent) = (lock(&self.loads), acl.quota(client));
-        let calls = &mut loads.by_client.get_mut(client)?.calls;
-        calls.take_if(|(sized_for, _)| *sized_for != percent);
-        let count = quota_of(CALLS_MAX as u64, percent) as usize;
-        let (_, slots) = calls.get_or_insert_with(|| (percent, Arc::new(Semaphore::new(count))));
-        Some(slots.clone())
+    fn reserve_waiters(
+        &self,
+        ledger: &Ledger,
+        acl: &AclTable,
+        client: &ClientName,
+        keys: &[Key],
+    ) -> Result<()> {
+        let mut waiters = lock(&self.waiters);
+        for key in keys {
+            let pending = waiters.get(&(client.clone(), key.clone())).copied().unwrap_or(0);
+            acl.check_wait_quota(ledger, client, key, pending)?;
+        }
+        keys.iter().for_each(|key| *waiters.entry((client.clone(), key.clone())).or_default() += 1);
+        Ok(())
     }
 
     /// Checks that a client may open another connection.
@@ -389,31 +374,16 @@ impl ClientAccess {
     pub fn admit_connection(
         &self,
         acl: &AclTable,
-        client: &str,
+        account: &Account,
     ) -> std::result::Result<(), ConnectionRejection> {
-        let quota = quota_of(self.connections_max as u64, acl.quota(client));
-        let open = lock(&self.loads).by_client.get(client).map_or(0, |load| load.connections);
-        if (open as u64) < quota {
+        let (client, open) = (account.name(), account.used(Holding::Connections));
+        if open < quota_of(self.connections_max as u64, acl.quota(client)) {
             return Ok(());
         }
         Err(ConnectionRejection::new(
             ConnectionRejectionReason::Busy,
             format!("client {client} has reached its quota of {open} connections to this member"),
         ))
-    }
-
-    /// Charges a new connection to its client's quota.
-    pub fn opened(&self, connection: &Connection) {
-        if let Some(client) = certified_name(connection) {
-            lock(&self.loads).by_client.entry(client.to_owned()).or_default().connections += 1;
-        }
-    }
-
-    /// Stops counting a closed connection against its client's quota.
-    pub fn closed(&self, connection: &Connection) {
-        let Some(client) = certified_name(connection) else { return };
-        let close = |load: &mut ClientLoad| load.connections = load.connections.saturating_sub(1);
-        lock(&self.loads).release(client, close);
     }
 }
 
@@ -434,6 +404,7 @@ fn check_session_name(client: Option<&str>, op: &Op) -> Result<()> {
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
     use super::*;
+    use crate::base::account::Accounts;
     use crate::base::{SessionId, SystemClock};
     use crate::ledger::{LogEntry, LogId, Params, Permission, Spec, Stamp};
 
@@ -466,62 +437,105 @@ mod tests {
         assert!(!access.effective_acl(&ledger).allows(Some("ops"), Permission::Admin, b""));
     }
 
+    /// A member whose clients have certificates, and the default quota of a cluster with an ACL.
+    struct Member {
+        access: ClientAccess,
+        accounts: Arc<Accounts>,
+        ledger: Ledger,
+    }
+
+    impl Member {
+        fn new(params: Params) -> Member {
+            let acl = Arc::new(AclTable::parse("* * lock admin").unwrap());
+            let access = ClientAccess::new(acl, 100, Arc::new(SystemClock));
+            Member { access, accounts: Arc::default(), ledger: Ledger::new(params) }
+        }
+
+        fn admit(
+            &self,
+            client: &str,
+            request: &Request,
+        ) -> std::result::Result<AdmittedRequest, Denial> {
+            self.access.admit(&self.ledger, (Some(client), &self.accounts.of(client)), request)
+        }
+    }
+
+    fn open(secret: u128) -> Request {
+        let op = Op::OpenSession { secret, name: "web".into(), ttl_ms: 600_000 };
+        Request { session: SessionId(0), seq: 0, op }
+    }
+
     #[test]
     fn pending_request_counts_once_against_quota() {
-        let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
-        let mut ledger = Ledger::new(Params { max_locks: 20, ..Params::default() });
-        let open = Op::OpenSession { secret: 1, name: "web".into(), ttl_ms: 600_000 };
-        let opened = apply(&mut ledger, Request { session: SessionId(0), seq: 0, op: open });
+        let mut member = Member::new(Params { max_locks: 20, ..Params::default() });
+        let opened = apply(&mut member.ledger, open(1));
         let Outcome::Session { id: session, .. } = opened else { panic!("{opened:?}") };
         let acquire = |seq: u64| {
             let key = Key::new(seq.to_string().as_bytes()).unwrap();
             let op = Op::Acquire { key, spec: Spec::default(), wait_ms: None, req: seq };
             Request { session, seq, op }
         };
-        let admit = |ledger: &Ledger, seq| access.admit(ledger, Some("web"), &acquire(seq));
+        let admit = |member: &Member, seq| member.admit("web", &acquire(seq));
 
         // The default quota is 10% of `max_locks`, which is two locks.
-        let pending = [admit(&ledger, 1).unwrap(), admit(&ledger, 2).unwrap()];
-        assert!(matches!(admit(&ledger, 3), Err(Denial::OverQuota(_))), "two are pending");
+        let pending = [admit(&member, 1).unwrap(), admit(&member, 2).unwrap()];
+        assert!(matches!(admit(&member, 3), Err(Denial::OverQuota(_))), "two are pending");
         drop(pending);
-        drop(admit(&ledger, 3).unwrap());
+        drop(admit(&member, 3).unwrap());
 
-        apply(&mut ledger, acquire(1));
-        apply(&mut ledger, acquire(2));
-        assert!(matches!(admit(&ledger, 3), Err(Denial::OverQuota(_))));
-        admit(&ledger, 2).unwrap();
+        apply(&mut member.ledger, acquire(1));
+        apply(&mut member.ledger, acquire(2));
+        assert!(matches!(admit(&member, 3), Err(Denial::OverQuota(_))));
+        admit(&member, 2).unwrap();
+    }
+
+    #[test]
+    fn retry_of_the_session_that_filled_the_quota_is_admitted_once() {
+        let mut member = Member::new(Params { max_sessions: 10, ..Params::default() });
+        apply(&mut member.ledger, open(1));
+        assert!(member.admit("web", &open(2)).is_err());
+        let _retry = member.admit("web", &open(1)).unwrap();
+        assert!(member.admit("web", &open(1)).is_err(), "a takeover may precede each of them");
     }
 
     #[test]
     fn pipelined_requests_count_against_the_queue_quotas() {
-        let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
-        let ledger = Ledger::new(Params::default());
+        let member = Member::new(Params::default());
         let key = Key::new(b"k").unwrap();
         let wait =
             Op::Acquire { key: key.clone(), spec: Spec::default(), wait_ms: Some(9), req: 1 };
-        let annotate = Op::Annotate { key, token: crate::base::Token(1), metadata: vec![0; 1_017] };
-        // Each number is the default quota (10%) of one limit: waiters per key, requests in flight,
-        // and bytes in flight. An annotation takes about 1 KiB, so annotations exhaust the byte
-        // quota before the request quota.
-        for (op, quota) in [(wait, 102), (Op::Tick, 6_553), (annotate, 3_276)] {
+        let annotate = Op::Annotate { key, token: crate::base::Token(1), metadata: vec![0; 990] };
+        // Each row has the amounts of the first and of a second client: 10% of the waiters per key,
+        // and half or 10% of the requests and of the bytes in flight. An annotation takes 1 KiB.
+        for (op, quotas) in
+            [(wait, [102, 102]), (Op::Tick, [32_768, 6_553]), (annotate, [16_384, 3_276])]
+        {
             let request = Request { session: SessionId(1), seq: 0, op };
-            let admit = |client| access.admit(&ledger, Some(client), &request).ok();
-            let admitted: Vec<_> = std::iter::from_fn(|| admit("web")).take(10_000).collect();
-            assert!(admitted.len().abs_diff(quota) <= quota / 100, "{}", admitted.len());
-            assert!(admit("other").is_some());
+            let fill = |client| {
+                let admit = || member.admit(client, &request).ok();
+                Vec::from_iter(std::iter::from_fn(admit).take(40_000))
+            };
+            for (admitted, quota) in ["web", "other"].map(fill).iter().zip(quotas) {
+                assert!(admitted.len().abs_diff(quota) <= quota / 100, "{}", admitted.len());
+            }
         }
-        assert!(lock(&access.loads).by_client.is_empty(), "all reservations were released");
+        assert!(member.accounts.is_empty(), "all reservations were released");
+        assert!(lock(&member.access.waiters).is_empty());
     }
 
     #[test]
-    fn client_has_its_quota_of_the_rpc_slots() {
-        let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
-        lock(&access.loads).by_client.entry("web".into()).or_default().connections = 1;
-        let slots = |acl| access.call_slots(&AclTable::parse(acl).unwrap(), "web").unwrap();
-        let _in_use = slots("").try_acquire_owned().unwrap();
-        // The default quota is 10% of `CALLS_MAX`, or 12 slots, and one slot is in use.
-        assert_eq!(slots("").available_permits(), 11);
-        assert_eq!(slots("web quota 50%").available_permits(), 64);
+    fn leader_rejects_what_a_stale_member_has_authorized() {
+        let (stale, mut leader) = (Member::new(Params::default()), Member::new(Params::default()));
+        set_acl(&mut leader.ledger, "ops * admin");
+        let op = AclOp::Set("* * admin".into()).into();
+        let request = Request { session: SessionId(0), seq: 0, op };
+        for (client, is_allowed) in [("former", false), ("ops", true)] {
+            let proposal = stale.admit(client, &request).unwrap().proposal(request.clone());
+            let proposal = proposal.audited(|| CommandSource::local(client)).unwrap();
+            let sender = (Some(client), &leader.accounts.of(client));
+            let admitted = leader.access.admit_forwarded(&leader.ledger, sender, &proposal);
+            assert_eq!(admitted.is_ok(), is_allowed, "{client}");
+        }
     }
 
     #[test]

@@ -16,11 +16,16 @@ use std::time::Duration;
 use tokio::sync::{Mutex as FifoMutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::base::account::{Account, Charge};
 use crate::base::sync::lock;
 use crate::base::{Result, Status};
 use crate::consensus::{ClientName, ConsensusHandle, SLICE, error_for_peers, now};
-use crate::net::{Connection, InputTurn, Party};
+use crate::ledger::quota_of;
+use crate::net::{Connection, InputTurn};
 
+/// Maximum number of concurrent client RPCs. Each RPC occupies one of the runtime's blocking
+/// threads. The limit leaves threads for RPCs from other members.
+pub(super) const CALLS_MAX: usize = 128;
 /// Maximum number of in-flight linearizable reads per connection.
 const READS_IN_FLIGHT: usize = 32;
 /// Maximum number of a client's requests that wait for the leader's read index.
@@ -32,6 +37,9 @@ const INPUT_PAUSE_MAX: Duration = Duration::from_millis(20);
 struct ClientTurns {
     name: ClientName,
     barriers: Semaphore,
+    /// The client's quota in percent, and the semaphore that limits the client's concurrent RPCs to
+    /// that percentage of [`CALLS_MAX`].
+    calls: Mutex<Option<(u32, Arc<Semaphore>)>>,
     /// Held while the client waits for its next response to be built.
     response_turn: FifoMutex<()>,
     /// The end of the pause after the client's last long response.
@@ -43,6 +51,7 @@ struct ClientTurns {
 }
 
 struct ConnectionQueue {
+    charge: Charge,
     client: Arc<ClientTurns>,
     reads: Arc<Semaphore>,
     turn: FifoMutex<()>,
@@ -64,6 +73,25 @@ impl UnfinishedInput {
 }
 
 impl ClientTurns {
+    fn new(name: ClientName) -> ClientTurns {
+        ClientTurns {
+            name,
+            barriers: Semaphore::new(READ_BARRIERS),
+            calls: Mutex::default(),
+            response_turn: FifoMutex::default(),
+            paused_until: Mutex::default(),
+            input_turn: FifoMutex::default(),
+            input_time: Mutex::default(),
+        }
+    }
+
+    fn call_slots(&self, percent: u32) -> Arc<Semaphore> {
+        let mut calls = lock(&self.calls);
+        calls.take_if(|(sized_for, _)| *sized_for != percent);
+        let count = quota_of(CALLS_MAX as u64, percent) as usize;
+        calls.get_or_insert_with(|| (percent, Arc::new(Semaphore::new(count)))).1.clone()
+    }
+
     /// Waits until the client may use more time for its input.
     async fn next_slice(&self) {
         let _turn = self.input_turn.lock().await;
@@ -88,25 +116,18 @@ struct Registry {
 pub(super) struct ClientScheduler(Mutex<Registry>);
 
 impl ClientScheduler {
-    pub fn opened(&self, connection: &Connection) {
-        let Party::Client(name) = &connection.remote().hello.party else { return };
+    pub fn opened(&self, connection: &Connection, account: Arc<Account>) {
+        let name = account.name().clone();
         let mut registry = lock(&self.0);
         // A client is kept until its pause ends, so that reconnecting does not shorten the pause.
         registry.clients.retain(|_, client| {
             Arc::strong_count(client) > 1 || lock(&client.paused_until).is_some_and(|at| at > now())
         });
-        let client = registry.clients.entry(name.as_str().into()).or_insert_with_key(|name| {
-            Arc::new(ClientTurns {
-                name: name.clone(),
-                barriers: Semaphore::new(READ_BARRIERS),
-                response_turn: FifoMutex::default(),
-                paused_until: Mutex::default(),
-                input_turn: FifoMutex::default(),
-                input_time: Mutex::default(),
-            })
-        });
+        let client = registry.clients.entry(name);
+        let client = client.or_insert_with_key(|name| Arc::new(ClientTurns::new(name.clone())));
         let reads = Arc::new(Semaphore::new(READS_IN_FLIGHT));
         let queue = ConnectionQueue {
+            charge: connection.charge_to(account),
             client: client.clone(),
             reads,
             turn: FifoMutex::default(),
@@ -124,9 +145,19 @@ impl ClientScheduler {
         queue.ok_or_else(|| Status::Closed.into())
     }
 
-    /// Returns the name under which the connection's client takes its turns.
-    pub fn client(&self, connection: &Connection) -> Result<ClientName> {
-        Ok(self.queue(connection)?.client.name.clone())
+    /// Returns the account of the connection's client, under whose name it takes its turns.
+    pub fn account(&self, connection: &Connection) -> Result<Arc<Account>> {
+        Ok(self.queue(connection)?.charge.account().clone())
+    }
+
+    /// Waits until a client with a quota of `percent` may start another RPC.
+    pub async fn admit_call(
+        &self,
+        connection: &Connection,
+        percent: u32,
+    ) -> Result<OwnedSemaphorePermit> {
+        let slots = self.queue(connection)?.client.call_slots(percent);
+        slots.acquire_owned().await.map_err(|_| Status::Closed.into())
     }
 
     /// Waits until the connection may start another linearizable read.
@@ -203,5 +234,19 @@ impl ClientScheduler {
             queue.unfinished.closed().await;
             queue.client.next_slice().await;
         }))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_has_its_quota_of_the_rpc_slots() {
+        let client = ClientTurns::new("web".into());
+        let _in_use = client.call_slots(10).try_acquire_owned().unwrap();
+        assert_eq!(client.call_slots(10).available_permits(), 11);
+        assert_eq!(client.call_slots(50).available_permits(), 64);
     }
 }

@@ -7,7 +7,9 @@
 //! - Ownership. A connection may use a session only if it opened the session or presented the
 //!   session's secret in an `Attach` request.
 //! - Admission. Permissions and quotas are checked against the local ledger before an operation is
-//!   proposed. A client's operations are submitted in arrival order.
+//!   proposed, and nothing waits between the check and the submission. A client's operations are
+//!   submitted in arrival order.
+//! - Accounts. Whatever the service keeps for a client is charged to the client's [`Account`].
 //! - Stale state. The local ledger may lag, so an unknown session or an exceeded quota is not yet a
 //!   reason to reject a request. The member first catches up with a linearizable read, and then
 //!   repeats the check. After startup, most requests also wait until one such read has completed,
@@ -24,15 +26,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinError;
+use tokio::time::Instant;
 
-use super::access::{
-    AdmittedRequest, CALLS_MAX, ClientAccess, Denial, certified_name, command_source,
-};
-use super::scheduler::ClientScheduler;
+use super::access::{AdmittedRequest, ClientAccess, Denial, certified_name, command_source};
+use super::limits::{Parked, quota_percent};
+use super::scheduler::{CALLS_MAX, ClientScheduler};
 use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::snapshots::ClientSnapshots;
 use super::watches::{ClientWatches, PREFIX_MAX};
 use super::{CallOrigin, ClientObserver};
+use crate::base::account::{Account, Accounts};
 use crate::base::sync::lock;
 use crate::base::text::variant_names;
 use crate::base::{Error, Result, SessionId, Status, task};
@@ -53,9 +56,12 @@ use crate::net::{
 
 /// Timeout of the operation that records the member's `acl_file`.
 const DEFAULT_ACL_TIMEOUT: Duration = Duration::from_secs(10);
+/// What a request keeps for each of its operations or sessions until it is answered, in bytes.
+const ITEM_BYTES: usize = 512;
 
 pub(crate) struct ClientService {
     access: ClientAccess,
+    accounts: Arc<Accounts>,
     observer: Arc<dyn ClientObserver>,
     sessions: ClientSessions,
     watches: ClientWatches,
@@ -66,6 +72,9 @@ pub(crate) struct ClientService {
     /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
     /// member that has just joined or restarted may have an outdated ACL.
     caught_up: AtomicBool,
+    /// Whether the cluster uses TLS, and so whether the clients of other members have certificates.
+    /// Any connection shows this, including the one on which an operation is forwarded.
+    uses_tls: AtomicBool,
     /// Allows one [`crate::ledger::AclOp::SetDefault`] in flight.
     default_acl_update: Arc<Semaphore>,
     /// Number of client operations that have failed, by status.
@@ -79,10 +88,54 @@ enum ClientOperation {
     /// after a linearizable read.
     OverQuota(Request),
     /// Sets an ACL, if the groups can continue under it. That check takes many steps.
-    NewAcl(Request, AdmittedRequest),
+    NewAcl(Request),
     /// The operation names a session that the connection does not own.
     NotOwned(SessionId),
     Rejected(Error),
+}
+
+/// What the operations of one request have in common.
+struct Batch {
+    member: ConsensusHandle,
+    from: Connection,
+    account: Arc<Account>,
+    arrival: Instant,
+    /// How long after `arrival` the client waits for the results.
+    timeout: Duration,
+}
+
+impl Batch {
+    fn time_left(&self, at: Instant) -> Duration {
+        self.timeout.saturating_sub(at.saturating_duration_since(self.arrival))
+    }
+
+    /// Returns the timeout of an operation that has had to wait. Once the client has given up, the
+    /// operation could undo a later one.
+    fn time_left_after_wait(&self) -> Result<Duration> {
+        let reason = "timed out behind other requests; the operation was not applied";
+        let left = Some(self.time_left(now())).filter(|left| !left.is_zero());
+        left.ok_or_else(|| Error::new(Status::Unavailable, reason))
+    }
+
+    /// Submits an admitted request. The result callback owns the quota reservation, so the
+    /// reservation lasts until the request is applied even if the client stops waiting.
+    fn submit(
+        &self,
+        request: Request,
+        timeout: Duration,
+        admitted: AdmittedRequest,
+    ) -> oneshot::Receiver<Result<Outcome>> {
+        let (sender, receiver) = oneshot::channel();
+        let request = admitted.proposal(request);
+        let request = request.audited(|| command_source(&self.from)).unwrap_or(request);
+        let done = move |result: Result<Outcome>| {
+            drop(sender.send(result.and_then(|outcome| admitted.result(outcome))));
+        };
+        // A release may be acknowledged before it commits. The client later verifies that the lock
+        // was freed.
+        self.member.submit_early(self.account.name().clone(), request, timeout, Box::new(done));
+        receiver
+    }
 }
 
 /// Returns the text of the ACL that a request sets.
@@ -96,23 +149,34 @@ fn new_acl(request: &Request) -> Option<&str> {
 impl ClientService {
     /// Creates the service before its member has started. See [`ClientService::bind`].
     pub fn new(access: ClientAccess, observer: Arc<dyn ClientObserver>) -> ClientService {
+        let accounts = Arc::<Accounts>::default();
         ClientService {
             access,
             observer,
             sessions: ClientSessions::default(),
-            watches: ClientWatches::default(),
+            watches: ClientWatches::new(accounts.clone()),
+            accounts,
             snapshots: ClientSnapshots::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             scheduler: ClientScheduler::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
+            uses_tls: AtomicBool::new(false),
             default_acl_update: Arc::new(Semaphore::new(1)),
             rejected: Mutex::default(),
         }
     }
 
     /// Connects the service to its member, once the member has started.
-    pub fn bind(&self, member: ConsensusHandle) {
+    pub fn bind(self: &Arc<ClientService>, member: ConsensusHandle) {
+        let service = Arc::downgrade(self);
+        member.admit_forwarded_with(Box::new(move |name, ledger, proposal| {
+            let service = service.upgrade().ok_or(Status::Closed)?;
+            let certified = service.uses_tls.load(SeqCst).then_some(name);
+            let client = (certified, &service.accounts.of(name));
+            let reservation = service.access.admit_forwarded(ledger, client, proposal)?;
+            Ok(Box::new(reservation) as Box<dyn Send>)
+        }));
         drop(self.member.set(member));
     }
 
@@ -238,7 +302,7 @@ impl ClientService {
                     service.in_turn(&from, || "end of a watch", unwatch).await
                 })
             }
-            ClientRequest::Admin(command) => self.admin(&from, command),
+            ClientRequest::Admin(command) => Box::pin(self.clone().admin(from, command)),
             ClientRequest::Run { ops, timeout_ms } => {
                 self.run(from, ops, Duration::from_millis(timeout_ms))
             }
@@ -286,8 +350,9 @@ impl ClientService {
         // Outside the future, this work counts as the client's input.
         let hashed = |(session, secret)| (session, stored_secret(&from, secret));
         let proofs: Vec<(SessionId, u128)> = proofs.into_iter().map(hashed).collect();
-        let service = self.clone();
+        let (service, charge) = (self.clone(), from.charge_request(proofs.len() * ITEM_BYTES));
         Box::pin(async move {
+            let _charge = charge;
             let classify = |ledger: &Ledger| -> Vec<_> {
                 let status =
                     |&(session, secret)| (session, ledger.authenticate(session, Some(secret)));
@@ -316,8 +381,8 @@ impl ClientService {
         ops: Vec<Request>,
         timeout: Duration,
     ) -> ResponseFuture {
-        let (member, name) = match (self.member(), self.scheduler.client(&from)) {
-            (Ok(member), Ok(name)) => (member.clone(), name),
+        let (member, account) = match (self.member(), self.scheduler.account(&from)) {
+            (Ok(member), Ok(account)) => (member.clone(), account),
             (Err(error), _) | (_, Err(error)) => return reject(error),
         };
         let names = ops.iter().map(Request::names_to_check).sum();
@@ -331,47 +396,59 @@ impl ClientService {
             ledger.default_acl()
         });
         match default_acl {
-            Ok(recorded) => self.update_default_acl(&member, &name, recorded.as_ref()),
+            Ok(recorded) => self.update_default_acl(&member, account.name(), recorded.as_ref()),
             Err(error) => return reject(error),
         }
+        let charge = from.charge_request(ops.len() * ITEM_BYTES);
+        let batch = Batch { member, from, account, arrival: now(), timeout };
         // Submit before creating the future, so that requests execute in arrival order.
         let mut ops = ops.into_iter();
-        let mut running = self.admit_slice(&member, &from, &name, &mut ops, timeout);
-        let unfinished = (ops.len() > 0).then(|| self.scheduler.hold_input(&from));
+        let mut running = self.admit_slice(&batch, batch.arrival, ops.by_ref().map(Ok));
+        let rest = Vec::from_iter(ops.map(Parked::new));
+        let unfinished = (!rest.is_empty()).then(|| self.scheduler.hold_input(&batch.from));
         let service = self.clone();
         Box::pin(async move {
+            let (_charge, Batch { member, from, .. }) = (charge, &batch);
             if let Some(unfinished) = unfinished.transpose()? {
-                while ops.len() > 0 {
+                let mut rest = rest.into_iter();
+                while rest.len() > 0 {
                     unfinished.next_slice().await;
                     let start = now();
-                    running.extend(service.admit_slice(&member, &from, &name, &mut ops, timeout));
-                    service.scheduler.input_processed(&member, &from, start.elapsed());
+                    let ops = rest.by_ref().map(|op| batch.time_left_after_wait().and(op?.get()));
+                    running.extend(service.admit_slice(&batch, start, ops));
+                    service.scheduler.input_processed(member, from, start.elapsed());
                 }
             }
             let mut results = Vec::with_capacity(running.len());
+            // Whether this member's ledger shows the effects of the operations so far.
+            let mut is_caught_up = false;
             for running in running {
+                // The rare cases are boxed, so that their state does not enlarge every request.
                 let result = match running {
                     ClientOperation::Submitted(receiver) => wait_for_result(receiver).await,
                     ClientOperation::OverQuota(request) => {
-                        service.recheck_quota_and_run(&member, &from, request, timeout).await
+                        let must_catch_up = !std::mem::replace(&mut is_caught_up, true);
+                        Box::pin(service.recheck_quota(&batch, request, must_catch_up)).await
                     }
-                    ClientOperation::NewAcl(request, admitted) => {
-                        service.check_acl_and_run(&member, &from, request, timeout, admitted).await
+                    ClientOperation::NewAcl(request) => {
+                        Box::pin(service.check_acl_and_run(&batch, request)).await
                     }
                     ClientOperation::NotOwned(session) => {
-                        service.not_owned_result(&member, &from, session).await
+                        Box::pin(service.not_owned_result(member, from, session)).await
                     }
                     ClientOperation::Rejected(error) => Err(error),
                 };
                 results.push(match result {
                     Ok(outcome) => {
+                        is_caught_up &= matches!(outcome, Outcome::Rejected(_));
                         if let Outcome::Session { id, .. } | Outcome::TakenOver { id, .. } = outcome
                         {
-                            service.sessions.attach(&from, id);
+                            service.attach_opened(&batch, id);
                         }
                         Ok(outcome)
                     }
                     Err(error) => {
+                        is_caught_up &= error.status() != Status::Unavailable;
                         *lock(&service.rejected).entry(error.status().spec().name).or_default() +=
                             1;
                         Err((&error).into())
@@ -382,39 +459,54 @@ impl ClientService {
         })
     }
 
-    /// Admits and submits operations until one [`SLICE`] has passed. Validation can be costly, as
-    /// that of a calendar is, and a request has up to a thousand operations.
+    /// Attaches a session that the connection has opened, unless a later operation has ended it. No
+    /// event would then detach it.
+    fn attach_opened(&self, batch: &Batch, session: SessionId) {
+        let status = batch.member.read_local(|ledger| ledger.authenticate(session, None));
+        if status.is_ok_and(|status| status != SessionAuth::Terminated) {
+            self.sessions.attach(&batch.from, session);
+        }
+    }
+
+    fn admit(
+        &self,
+        batch: &Batch,
+        request: &Request,
+    ) -> std::result::Result<AdmittedRequest, Denial> {
+        let client = (certified_name(&batch.from), &batch.account);
+        let admit = |ledger: &Ledger| self.access.admit(ledger, client, request);
+        batch.member.read_local(admit).map_err(Denial::Rejected)?
+    }
+
+    /// Admits and submits operations until one [`SLICE`] has passed since `start`. Validation can
+    /// be costly, as that of a calendar is, and a request has up to a thousand operations.
     fn admit_slice(
         &self,
-        member: &ConsensusHandle,
-        from: &Connection,
-        name: &ClientName,
-        ops: &mut impl Iterator<Item = Request>,
-        timeout: Duration,
+        batch: &Batch,
+        start: Instant,
+        ops: impl Iterator<Item = Result<Request>>,
     ) -> Vec<ClientOperation> {
         let admit = |mut request: Request| {
             if request.session != SessionId::default()
-                && !self.sessions.owns_all(from, &[request.session])
+                && !self.sessions.owns_all(&batch.from, &[request.session])
             {
                 return ClientOperation::NotOwned(request.session);
             }
-            hash_secrets(from, &mut request);
-            let admit = |ledger: &Ledger| self.access.admit(ledger, certified_name(from), &request);
-            match check_names(&request.op).and_then(|()| member.read_local(admit)) {
-                Ok(Ok(admitted)) if new_acl(&request).is_some() => {
-                    ClientOperation::NewAcl(request, admitted)
+            hash_secrets(&batch.from, &mut request);
+            let checked = check_names(&request.op).map_err(Denial::Rejected);
+            match checked.and_then(|()| self.admit(batch, &request)) {
+                Ok(_) if new_acl(&request).is_some() => ClientOperation::NewAcl(request),
+                Ok(admitted) => {
+                    let timeout = batch.time_left(start);
+                    ClientOperation::Submitted(batch.submit(request, timeout, admitted))
                 }
-                Ok(Ok(admitted)) => {
-                    let result = submit(member, from, name.clone(), request, timeout, admitted);
-                    ClientOperation::Submitted(result)
-                }
-                Ok(Err(Denial::OverQuota(_))) => ClientOperation::OverQuota(request),
-                Ok(Err(Denial::Rejected(error))) | Err(error) => ClientOperation::Rejected(error),
+                Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
+                Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
             }
         };
-        let (start, mut running) = (now(), Vec::new());
+        let mut running = Vec::new();
         for request in ops {
-            running.push(admit(request));
+            running.push(request.map_or_else(ClientOperation::Rejected, admit));
             if start.elapsed() >= SLICE {
                 break;
             }
@@ -442,38 +534,40 @@ impl ClientService {
     }
 
     /// Executes an operation that sets an ACL, unless that would stop a serving group.
-    async fn check_acl_and_run(
-        &self,
-        member: &ConsensusHandle,
-        from: &Connection,
-        request: Request,
-        timeout: Duration,
-        admitted: AdmittedRequest,
-    ) -> Result<Outcome> {
+    async fn check_acl_and_run(&self, batch: &Batch, request: Request) -> Result<Outcome> {
+        let Batch { member, from, .. } = batch;
         let acl = self.permissions_under(new_acl(&request).unwrap_or_default())?;
         let mut next = Some(GroupId::default());
         while let Some(after) = next {
             let check = || member.read_local(|ledger| acl.check_keeps_groups(ledger, after))?;
             next = self.scheduler.run(member, from, || "check of an ACL", check).await?;
         }
-        let name = self.scheduler.client(from)?;
-        wait_for_result(submit(member, from, name, request, timeout, admitted)).await
+        self.run_after_wait(batch, request).await
     }
 
     /// Repeats the quota check after a linearizable read, and executes the operation if the check
     /// passes. The first check may have run before this member applied the client's recent
     /// releases.
-    async fn recheck_quota_and_run(
+    async fn recheck_quota(
         &self,
-        member: &ConsensusHandle,
-        from: &Connection,
+        batch: &Batch,
         request: Request,
-        timeout: Duration,
+        must_catch_up: bool,
     ) -> Result<Outcome> {
-        self.scheduler.catch_up(member, from).await?;
-        let admit = |ledger: &Ledger| self.access.admit(ledger, certified_name(from), &request);
-        let (admitted, name) = (member.read_local(admit)??, self.scheduler.client(from)?);
-        wait_for_result(submit(member, from, name, request, timeout, admitted)).await
+        if must_catch_up {
+            batch.time_left_after_wait()?;
+            self.scheduler.catch_up(&batch.member, &batch.from).await?;
+        } else {
+            // A request may have a thousand of these checks.
+            tokio::task::yield_now().await;
+        }
+        self.run_after_wait(batch, request).await
+    }
+
+    /// Admits an operation again, because the ledger has changed while it waited, and executes it.
+    async fn run_after_wait(&self, batch: &Batch, request: Request) -> Result<Outcome> {
+        let (admitted, timeout) = (self.admit(batch, &request)?, batch.time_left_after_wait()?);
+        wait_for_result(batch.submit(request, timeout, admitted)).await
     }
 
     /// Builds the response to an operation on a session that the connection does not own.
@@ -529,24 +623,23 @@ impl ClientService {
                 self.in_turn(&from, || "query Lock", build).await
             }
             ClientQuery::LocalLedger(query) => {
+                let query = Parked::new(query)?;
                 let build = || {
-                    let age_ms = age_ms()?;
+                    let (query, age_ms) = (query.get()?, age_ms()?);
                     let (result, applied) = member.read_local(|ledger| {
                         (self.read_ledger(ledger, &from, &query), ledger.applied().index)
                     })?;
                     respond(ClientQueryResult::LocalLedger(result?, applied, age_ms))
                 };
-                self.in_turn(&from, || format!("query {}", variant_names(&query)), build).await
+                self.in_turn(&from, || describe(&query), build).await
             }
             ClientQuery::Call(payload) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
                 from.responses_sent().await?;
-                let (observer, (_, acl)) = (self.observer.clone(), self.member_and_acl()?);
-                let own_permit = match client.and_then(|name| self.access.call_slots(&acl, name)) {
-                    Some(slots) => slots.acquire_owned().await.ok(),
-                    None => None,
-                };
+                let percent = quota_percent(&self.member_and_acl()?.1, client);
+                let own_permit = self.scheduler.admit_call(&from, percent).await?;
                 let permits = (own_permit, self.calls.clone().acquire_owned().await);
+                let (observer, (_, acl)) = (self.observer.clone(), self.member_and_acl()?);
                 let origin = CallOrigin::Client { name: client.map(str::to_owned), acl };
                 let response = tokio::task::spawn_blocking(move || {
                     // The handler keeps running if the client cancels its request.
@@ -557,17 +650,19 @@ impl ClientService {
                 respond(ClientQueryResult::Call(response.await.map_err(failed)??))
             }
             ClientQuery::Ledger(query) => {
+                let query = Parked::new(query)?;
                 let _admitted = self.scheduler.admit_read(&from).await?;
                 // Wait until the local ledger has caught up with the leader. The scheduler builds
                 // the response later. The read is still linearizable, because any later state of
                 // the local ledger is recent enough.
                 self.scheduler.catch_up(member, &from).await?;
                 let build = || {
+                    let query = query.get()?;
                     let result =
                         member.read_local(|ledger| self.read_ledger(ledger, &from, &query));
                     respond(ClientQueryResult::Ledger(result??))
                 };
-                self.in_turn(&from, || format!("query {}", variant_names(&query)), build).await
+                self.in_turn(&from, || describe(&query), build).await
             }
         }
     }
@@ -617,7 +712,8 @@ impl ClientService {
         let (member, acl) = self.member_and_acl()?;
         acl.check_watch(certified_name(from), &pattern)?;
         member.check_running().map_err(error_for_peers)?;
-        if self.watches.start(from, &pattern, acl, member).map_err(error_for_peers)? {
+        let account = self.scheduler.account(from)?;
+        if self.watches.start((from, &account), &pattern, acl, member).map_err(error_for_peers)? {
             drop(task::spawn(self.clone().load_watch(from.clone(), pattern)));
         }
         acknowledge(member.leader())
@@ -649,33 +745,38 @@ impl ClientService {
     ) -> Result<Bytes> {
         // Require the admin permission, because a snapshot contains the whole ledger, including the
         // secret keys of the gossip protocol.
-        let (member, acl) = self.member_and_acl()?;
-        acl.require(certified_name(&from), Permission::Admin, b"")?;
+        let member = self.require_admin(&from)?;
         if is_first {
             self.snapshots.start(&from, member).await.map_err(error_for_peers)?;
         }
         let respond = || {
+            self.require_admin(&from).inspect_err(|_| self.snapshots.discard(&from))?;
             let chunk = ClientQueryResult::SnapshotChunk(self.snapshots.next_chunk(&from));
             reply(&ClientResponse { leader: None, results: Vec::new(), query_result: Some(chunk) })
         };
         self.in_turn(&from, || "snapshot download", respond).await
     }
 
-    fn admin(&self, from: &Connection, command: AdminCommand) -> ResponseFuture {
-        let allowed = self.member_and_acl().and_then(|(member, acl)| {
-            acl.require(certified_name(from), Permission::Admin, b"")?;
-            Ok(member.clone())
-        });
-        let member = match allowed {
-            Ok(member) => member,
-            Err(error) => return reject(error),
-        };
-        let source = command_source(from);
-        Box::pin(async move {
-            member.admin(command, source).await.map_err(error_for_peers)?;
-            acknowledge(member.leader())
-        })
+    fn require_admin(&self, from: &Connection) -> Result<&ConsensusHandle> {
+        let (member, acl) = self.member_and_acl()?;
+        acl.require(certified_name(from), Permission::Admin, b"").map(|()| member)
     }
+
+    async fn admin(self: Arc<Self>, from: Connection, command: AdminCommand) -> Result<Bytes> {
+        let member = self.require_admin(&from)?;
+        // A leader with a quorum has the current ACL. It does not wait for its log, because the
+        // command may be the remedy for a leader that cannot commit.
+        if !member.status().is_ok_and(|status| status.is_leader) {
+            self.scheduler.catch_up(member, &from).await?;
+            self.require_admin(&from)?;
+        }
+        member.admin(command, command_source(&from)).await.map_err(error_for_peers)?;
+        acknowledge(member.leader())
+    }
+}
+
+fn describe(query: &Parked<Query>) -> String {
+    format!("query {}", query.get().map(|query| variant_names(&query)).unwrap_or_default())
 }
 
 fn check_count(field: &str, count: usize, max: usize) -> Result<()> {
@@ -683,28 +784,6 @@ fn check_count(field: &str, count: usize, max: usize) -> Result<()> {
         return Ok(());
     }
     Err(Error::invalid(field, format_args!("the request has {count}, but the limit is {max}")))
-}
-
-/// Submits an admitted request. The result callback owns the quota reservation, so the reservation
-/// lasts until the request is applied even if the client stops waiting.
-fn submit(
-    member: &ConsensusHandle,
-    from: &Connection,
-    client: ClientName,
-    request: Request,
-    timeout: Duration,
-    admitted: AdmittedRequest,
-) -> oneshot::Receiver<Result<Outcome>> {
-    let (sender, receiver) = oneshot::channel();
-    let request = admitted.proposal(request);
-    let request = request.audited(|| command_source(from)).unwrap_or(request);
-    let done = move |result: Result<Outcome>| {
-        drop(sender.send(result.and_then(|outcome| admitted.result(outcome))));
-    };
-    // A release may be acknowledged before it commits. The client later verifies that the lock was
-    // freed.
-    member.submit_early(client, request, timeout, Box::new(done));
-    receiver
 }
 
 async fn wait_for_result(receiver: oneshot::Receiver<Result<Outcome>>) -> Result<Outcome> {
@@ -742,12 +821,10 @@ impl ConnectionHandler for Arc<ClientService> {
                 Err(Error::new(Status::InvalidArgument, "clients cannot call this RPC method"))
             });
         }
-        let request = match client::decode_request(&request.body) {
-            Ok(request) => request,
+        match client::decode_request(&request.body) {
+            Ok(request) if self.is_acl_current(&request) => return self.serve(from, request),
+            Ok(_) => {}
             Err(error) => return reject(undecodable(error)),
-        };
-        if self.is_acl_current(&request) {
-            return self.serve(from, request);
         }
         let service = self.clone();
         Box::pin(async move {
@@ -757,7 +834,8 @@ impl ConnectionHandler for Arc<ClientService> {
             }
             drop(admitted);
             service.caught_up.store(true, SeqCst);
-            service.serve(from, request).await
+            // The request has waited in its encoded form, which is the smaller one.
+            service.serve(from, client::decode_request(&request.body)?).await
         })
     }
 
@@ -773,20 +851,21 @@ impl ConnectionHandler for Arc<ClientService> {
 
     fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {
         let Ok((_, acl)) = self.member_and_acl() else { return Ok(()) };
-        self.access.admit_connection(&acl, client)
+        self.access.admit_connection(&acl, &self.accounts.of(client))
     }
 
     fn opened(&self, connection: &Connection) {
-        self.access.opened(connection);
-        self.scheduler.opened(connection);
+        self.uses_tls.store(connection.remote().certificate.is_some(), SeqCst);
+        if let Party::Client(name) = &connection.remote().hello.party {
+            self.scheduler.opened(connection, self.accounts.of(name));
+        }
     }
 
     fn closed(&self, connection: &Connection, _reason: &Error) {
-        self.access.closed(connection);
         self.scheduler.closed(connection);
         self.sessions.closed(connection);
         self.watches.closed(connection);
-        self.snapshots.closed(connection);
+        self.snapshots.discard(connection);
         let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;
         self.observer.disconnected(name);
     }

@@ -4,7 +4,7 @@
 //! A client supplies a secret when it opens a session. After a reconnect, it attaches the session
 //! to the new connection by presenting that secret again.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
 
 use super::access::certified_name;
@@ -16,13 +16,25 @@ use crate::ledger::schedules::DRIVER_KEY;
 use crate::ledger::{ClaimOp, ComponentOp, Event, GateOp, IssuedLeaseOp, Op, Request};
 use crate::net::Connection;
 
+/// Maximum number of connections that may use one session. A client that replaces its connection
+/// may still have requests on the old one.
+const OWNERS_MAX: usize = 4;
+
+#[derive(Default)]
+struct AttachedSession {
+    /// The connection that attached the session most recently, unless it has closed. It receives
+    /// the session's events.
+    listener: Option<Connection>,
+    /// The IDs of the open connections that may use the session, the latest last.
+    owners: Vec<u64>,
+}
+
+/// Its size is proportional to the number of live sessions, for which the clients are charged.
 #[derive(Default)]
 struct SessionOwners {
-    /// For each session, the connection that attached the session most recently. That connection
-    /// receives the session's events.
-    listeners_by_session: HashMap<SessionId, Connection>,
+    by_session: HashMap<SessionId, AttachedSession>,
     /// Sessions that each connection may use, keyed by connection ID.
-    owned: HashMap<u64, HashSet<SessionId>>,
+    owned: HashMap<u64, BTreeSet<SessionId>>,
 }
 
 /// Session ownership table. A connection owns a session if it opened the session or presented the
@@ -38,14 +50,22 @@ impl ClientSessions {
 
     /// Returns whether any session is attached to a connection.
     pub fn any_attached(&self) -> bool {
-        !self.inner().listeners_by_session.is_empty()
+        !self.inner().by_session.is_empty()
     }
 
     /// Lets the connection use the session, and routes the session's events to that connection.
     pub fn attach(&self, connection: &Connection, session: SessionId) {
-        let mut inner = self.inner();
-        inner.owned.entry(connection.id()).or_default().insert(session);
-        inner.listeners_by_session.insert(session, connection.clone());
+        let SessionOwners { by_session, owned } = &mut *self.inner();
+        owned.entry(connection.id()).or_default().insert(session);
+        let attached = by_session.entry(session).or_default();
+        attached.listener = Some(connection.clone());
+        attached.owners.retain(|id| *id != connection.id());
+        attached.owners.push(connection.id());
+        if attached.owners.len() > OWNERS_MAX
+            && let Some(sessions) = owned.get_mut(&attached.owners.remove(0))
+        {
+            sessions.remove(&session);
+        }
     }
 
     /// Returns whether the connection owns all of these sessions.
@@ -57,35 +77,37 @@ impl ClientSessions {
 
     /// Groups client events by destination connection, and removes terminated sessions.
     pub fn replication_events(&self, events: &[Event]) -> Vec<(Connection, Vec<SessionEvent>)> {
-        let mut inner = self.inner();
-        if inner.listeners_by_session.is_empty() {
+        let SessionOwners { by_session, owned } = &mut *self.inner();
+        if by_session.is_empty() {
             return Vec::new();
         }
         let mut by_connection: HashMap<u64, (Connection, Vec<SessionEvent>)> = HashMap::new();
         for (session, event) in events.iter().filter_map(SessionEvent::from_event) {
-            let Some(connection) = inner.listeners_by_session.get(&session) else { continue };
-            let connection_id = connection.id();
-            let (_, batch) = by_connection
-                .entry(connection_id)
-                .or_insert_with(|| (connection.clone(), Vec::new()));
-            if matches!(event, SessionEvent::SessionEnded(..)) {
-                inner.listeners_by_session.remove(&session);
-                if let Some(owned) = inner.owned.get_mut(&connection_id) {
-                    owned.remove(&session);
+            let Some(attached) = by_session.get(&session) else { continue };
+            let has_ended = matches!(event, SessionEvent::SessionEnded(..));
+            if let Some(connection) = &attached.listener {
+                let batch = by_connection.entry(connection.id());
+                batch.or_insert_with(|| (connection.clone(), Vec::new())).1.push(event);
+            }
+            if has_ended && let Some(attached) = by_session.remove(&session) {
+                for id in attached.owners {
+                    owned.entry(id).and_modify(|sessions| _ = sessions.remove(&session));
                 }
             }
-            batch.push(event);
         }
         by_connection.into_values().collect()
     }
 
     /// Detaches the sessions of a closed connection.
     pub fn closed(&self, connection: &Connection) {
-        let mut inner = self.inner();
-        for session in inner.owned.remove(&connection.id()).unwrap_or_default() {
+        let SessionOwners { by_session, owned } = &mut *self.inner();
+        for session in owned.remove(&connection.id()).unwrap_or_default() {
+            let Some(attached) = by_session.get_mut(&session) else { continue };
             // The client may already have attached the session to a newer connection.
-            if inner.listeners_by_session.get(&session).is_some_and(|c| c.id() == connection.id()) {
-                inner.listeners_by_session.remove(&session);
+            attached.listener.take_if(|listener| listener.id() == connection.id());
+            attached.owners.retain(|id| *id != connection.id());
+            if attached.owners.is_empty() {
+                by_session.remove(&session);
             }
         }
     }
@@ -101,8 +123,8 @@ impl ClientSessions {
     /// Returns the connections that receive session events.
     pub fn listeners(&self) -> Vec<Connection> {
         let inner = self.inner();
-        let listeners: HashMap<u64, &Connection> =
-            inner.listeners_by_session.values().map(|c| (c.id(), c)).collect();
+        let listeners = inner.by_session.values().filter_map(|session| session.listener.as_ref());
+        let listeners: HashMap<u64, &Connection> = listeners.map(|c| (c.id(), c)).collect();
         listeners.into_values().cloned().collect()
     }
 }

@@ -264,7 +264,7 @@ async fn handle_request(
             let timeout = Duration::from_millis(timeout_ms).min(core.options.timeout);
             let from =
                 Submitter { client: client.into(), timeout, forwarding: Forwarding::Dropped };
-            operations(core, &from, ops, &early).await?
+            operations(core, sender, &from, ops, &early).await?
         }
         PeerRequest::HasSpace => {
             let snapshot_bytes = core.shared.snapshot_bytes.load(Relaxed);
@@ -331,6 +331,7 @@ fn not_leader(core: &MemberCore) -> PeerResponse {
 
 async fn operations(
     core: &Arc<MemberCore>,
+    sender: &SenderIdentity,
     from: &Submitter,
     ops: Vec<Request>,
     early: &[bool],
@@ -340,12 +341,23 @@ async fn operations(
     if !matches!(core.role(), RaftRole::Leader { .. }) {
         return Ok(not_leader(core));
     }
+    // The sender's ledger may be stale. Its own operations need no permission or quota.
+    let admit = core.client_admission.get().filter(|_| *from.client != *sender.name);
     let waiting: Vec<_> = ops
         .into_iter()
         .enumerate()
         .map(|(i, request)| {
             let (tx, rx) = oneshot::channel();
-            let callback = Box::new(move |result| drop(tx.send(result)));
+            let admitted =
+                admit.map(|admit| admit(&from.client, &core.shared.live().state.ledger, &request));
+            if let Some(Err(error)) = admitted {
+                drop(tx.send(Err(error)));
+                return rx;
+            }
+            let callback = Box::new(move |result| {
+                drop(admitted);
+                drop(tx.send(result));
+            });
             if early.get(i).copied().unwrap_or(false) {
                 core.submit_early(from, ReleaseOrigin::Connection, request, callback);
             } else {

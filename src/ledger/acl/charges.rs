@@ -13,6 +13,9 @@
 //! quota. Removing the item releases the charge. The members' own operations have no caller, and
 //! their items are not charged.
 //!
+//! The ledger also adds items by itself, such as the run for a tick. Those are charged to the
+//! *payer* of the item that causes them, such as the schedule.
+//!
 //! # Why it is safe
 //!
 //! The caller and its quota are part of the log entry, so all members reach the same decision, even
@@ -29,13 +32,19 @@ use super::super::gates::{CAMPAIGNS_MAX, RECORDS_MAX};
 use super::super::issued_leases::LEASES_MAX;
 use super::super::rejection::Rejection;
 use super::super::schedules::{
-    BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, SCHEDULES_MAX, WORKER_BYTES_MAX, WORKERS_MAX,
+    BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, RECORD_BYTES_MAX, SCHEDULES_MAX, WORKER_BYTES_MAX,
+    WORKERS_MAX,
 };
 use super::op::Caller;
 use super::quotas::quota_of;
 use crate::base::codec;
 use crate::base::tagged::{Decode, Encode};
-use crate::base::{Key, SessionId};
+use crate::base::{FeatureLevel, Key, SessionId};
+
+/// The first level at which checkpoints, scheduled runs and the records of schedules are charged.
+pub(in crate::ledger) const FULL_ACCOUNTS: FeatureLevel = FeatureLevel(3);
+/// Stands for the members and the anonymous clients. No client has this name.
+const NOBODY: &str = "";
 
 /// A resource with one limit for all clients together. Each client's quota is a percentage of that
 /// limit.
@@ -79,6 +88,12 @@ pub enum Resource {
     /// The total size of the workers' task kinds and labels.
     #[n(11)]
     WorkerBytes,
+    /// The total size of the checkpoints of active runs.
+    #[n(12)]
+    CheckpointBytes,
+    /// The total size of what schedules record about their targets, tasks and waiting ticks.
+    #[n(13)]
+    RecordBytes,
 }
 
 impl Resource {
@@ -97,7 +112,15 @@ impl Resource {
             Resource::CatalogHosts => "catalog hosts",
             Resource::Workers => "workers",
             Resource::WorkerBytes => "bytes in the task kinds and labels of workers",
+            Resource::CheckpointBytes => "bytes in checkpoints",
+            Resource::RecordBytes => "bytes in the records of schedules",
         }
+    }
+
+    /// Returns whether only the charges tell how much of the resource is in use. Every item is then
+    /// charged, if only to [`NOBODY`].
+    fn is_always_charged(self) -> bool {
+        matches!(self, Resource::CheckpointBytes | Resource::RecordBytes)
     }
 
     /// Returns the limit for all clients together.
@@ -108,7 +131,8 @@ impl Resource {
             Resource::Campaigns => CAMPAIGNS_MAX,
             Resource::HandoverRecords => RECORDS_MAX,
             Resource::Schedules => SCHEDULES_MAX,
-            Resource::ScheduleBytes => DEFINITION_BYTES_MAX,
+            Resource::ScheduleBytes | Resource::CheckpointBytes => DEFINITION_BYTES_MAX,
+            Resource::RecordBytes => RECORD_BYTES_MAX,
             Resource::Budgets => BUDGET_NAMES_MAX,
             Resource::CatalogBytes => CATALOG_MAX,
             Resource::CatalogKinds => HOST_KINDS_MAX as u64,
@@ -150,6 +174,10 @@ pub enum Item {
     Worker(#[n(0)] SessionId),
     #[n(13)]
     WorkerSpec(#[n(0)] SessionId),
+    #[n(14)]
+    Checkpoints(#[n(0)] u64),
+    #[n(15)]
+    ScheduleRecords(#[n(0)] String),
 }
 
 impl Item {
@@ -169,6 +197,8 @@ impl Item {
             Item::CatalogHost(_) => Resource::CatalogHosts,
             Item::Worker(_) => Resource::Workers,
             Item::WorkerSpec(_) => Resource::WorkerBytes,
+            Item::Checkpoints(_) => Resource::CheckpointBytes,
+            Item::ScheduleRecords(_) => Resource::RecordBytes,
         }
     }
 }
@@ -192,17 +222,37 @@ pub(super) struct Charges {
     pub(super) by_item: BTreeMap<Item, Charge>,
     /// Derived from `by_item`.
     totals: BTreeMap<(String, Resource), u64>,
+    /// The sums of `totals` over all clients.
+    sums: BTreeMap<Resource, u64>,
 }
 
 impl Charges {
     pub(super) fn insert(&mut self, item: Item, charge: Charge) {
         self.remove(&item);
         *self.totals.entry((charge.client.clone(), item.resource())).or_default() += charge.amount;
+        *self.sums.entry(item.resource()).or_default() += charge.amount;
         self.by_item.insert(item, charge);
+    }
+
+    pub(super) fn set(&mut self, item: Item, client: Option<&str>, amount: u64) {
+        let client = client.or(item.resource().is_always_charged().then_some(NOBODY));
+        match client.filter(|_| amount != 0) {
+            Some(client) => self.insert(item, Charge { client: client.to_owned(), amount }),
+            None => self.remove(&item),
+        }
+    }
+
+    fn payer(&self, item: &Item) -> Option<&str> {
+        self.by_item.get(item).map(|charge| charge.client.as_str())
+    }
+
+    pub(super) fn used(&self, client: &str, resource: Resource) -> u64 {
+        self.totals.get(&(client.to_owned(), resource)).copied().unwrap_or(0)
     }
 
     fn remove(&mut self, item: &Item) {
         let Some(Charge { client, amount }) = self.by_item.remove(item) else { return };
+        *self.sums.entry(item.resource()).or_default() -= amount;
         let account = (client, item.resource());
         match self.totals.get_mut(&account) {
             Some(total) if *total > amount => *total -= amount,
@@ -222,7 +272,7 @@ impl Charges {
         }
         // Only growth is checked, so a client whose quota was lowered can still shrink its usage.
         for (resource, (before, after)) in changes {
-            let used = self.totals.get(&(client.to_owned(), resource)).copied().unwrap_or(0);
+            let used = self.used(client, resource);
             let quota = quota_of(resource.limit(), percent);
             if after > before && used + (after - before) > quota {
                 return Err(Rejection::Quota { resource, used });
@@ -247,14 +297,41 @@ impl ComponentContext<'_> {
     /// Charges amounts that have passed [`ComponentContext::check_quota`]. An item that was charged
     /// to another client is now charged to the caller.
     pub(in crate::ledger) fn record_charges(&mut self, amounts: Amounts) {
-        let client = self.caller.and_then(|caller| caller.name.as_ref());
+        let client = self.caller.and_then(|caller| caller.name.as_deref());
         let charges = &mut self.peers.acl_mut().charges;
         for (item, amount) in amounts {
-            match client.filter(|_| amount != 0) {
-                Some(client) => charges.insert(item, Charge { client: client.clone(), amount }),
-                None => charges.remove(&item),
-            }
+            charges.set(item, client, amount);
         }
+    }
+
+    /// Charges an item to the payer of its `cause`, whatever that client's quota.
+    pub(in crate::ledger) fn charge_payer(&mut self, cause: &Item, item: Item, amount: u64) {
+        let charges = &mut self.peers.acl_mut().charges;
+        let client = charges.payer(cause).map(str::to_owned);
+        charges.set(item, client.as_deref(), amount);
+    }
+
+    /// Returns whether the payer of `cause`, if there is one, may use `more` of a resource.
+    pub(in crate::ledger) fn payer_has_room(
+        &self,
+        cause: &Item,
+        resource: Resource,
+        more: u64,
+    ) -> bool {
+        let acl = self.peers.acl();
+        acl.charges.payer(cause).is_none_or(|client| {
+            let quota = quota_of(resource.limit(), acl.quota(client, self.common.level));
+            acl.charges.used(client, resource) + more <= quota
+        })
+    }
+
+    /// Returns whether the limit for all clients together allows an item to have this amount.
+    pub(in crate::ledger) fn limit_allows(&self, item: &Item, amount: u64) -> bool {
+        let (charges, resource) = (&self.peers.acl().charges, item.resource());
+        debug_assert!(resource.is_always_charged(), "the sum covers every item");
+        let before = charges.by_item.get(item).map_or(0, |charge| charge.amount);
+        let sum = charges.sums.get(&resource).copied().unwrap_or(0);
+        amount <= before || sum - before + amount <= resource.limit()
     }
 
     /// Charges one item to the caller, if the caller's quota allows the charge.
@@ -284,7 +361,7 @@ impl ComponentContext<'_> {
             return Ok(());
         };
         let amounts = Amounts::from([(item.clone(), amount)]);
-        acl.charges.check(&client, acl.table().quota(&client), &amounts)?;
+        acl.charges.check(&client, acl.quota(&client, self.common.level), &amounts)?;
         acl.charges.insert(item, Charge { client, amount });
         Ok(())
     }

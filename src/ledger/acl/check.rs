@@ -144,6 +144,27 @@ impl AclTable {
         }
     }
 
+    /// Authorizes a request again, in the form in which another member has proposed it.
+    ///
+    /// # Errors
+    /// Same as [`AclTable::require`].
+    pub(crate) fn check_proposal(
+        &self,
+        ledger: &Ledger,
+        client: Option<&str>,
+        proposal: &Request,
+    ) -> Result<()> {
+        let op = match &proposal.op {
+            _ if self.allows_all() => return Ok(()),
+            Op::Audited(audited) => audited.to_op(),
+            Op::Client(wrapped) => Op::Component(wrapped.op.clone()),
+            // The member sends this in a client's turn, and never accepts it from a client.
+            Op::Component(ComponentOp::Acl(AclOp::SetDefault(_))) => return Ok(()),
+            _ => return self.check_request(ledger, client, proposal),
+        };
+        self.check_proposal(ledger, client, &Request { op, ..*proposal })
+    }
+
     /// Authorizes an operation that affects only what the sender's session already has. `check` is
     /// waived, so that a client that has lost a permission can finish its work. For a client that
     /// has lost all permissions, that ends with its last lock.
@@ -152,8 +173,8 @@ impl AclTable {
         RequestSender { ledger, client, session }: RequestSender<'_>,
         check: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let has_locks =
-            || ledger.sessions.name_of(session).is_some_and(|name| ledger.usage(name).locks > 0);
+        let has_records = |name| ledger.sessions.names.counts(name).records > 0;
+        let has_locks = || ledger.sessions.name_of(session).is_some_and(has_records);
         if session != SessionId::default() && (self.has_any_permission(client) || has_locks()) {
             return Ok(());
         }

@@ -31,7 +31,7 @@ mod table;
 mod tests;
 
 pub use charges::Resource;
-pub(super) use charges::{Amounts, Item};
+pub(super) use charges::{Amounts, FULL_ACCOUNTS, Item};
 pub(crate) use groups::missing_serve;
 pub use op::{
     AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientKind, ClientOp, ClientUsage,

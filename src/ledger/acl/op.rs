@@ -107,7 +107,7 @@ pub struct ClientUsage {
     /// Number of sessions.
     #[n(1)]
     pub sessions: u64,
-    /// Total number of grants and waiters.
+    /// Total number of grants, waiters and lock-delays.
     #[n(2)]
     pub locks: u64,
 }

@@ -1,15 +1,15 @@
 //! Per-client quotas for sessions, locks and wait queues, enforced by the member that receives a
-//! request, before that member proposes the request. [`super::charges`] covers the ledger's other
-//! tables.
+//! request, and again by the leader, which sees the requests of all members. [`super::charges`]
+//! covers the ledger's other tables.
 
 use std::fmt::Display;
-use std::ops::{AddAssign, SubAssign};
 
 use crate::base::{Error, Key, Result, Status};
 
 use super::super::catalog::CatalogOp;
 use super::super::command::{Op, Request};
 use super::super::components::ComponentOp;
+use super::super::locks::{LOCK_BYTES, request_bytes};
 use super::super::params::Params;
 use super::super::replication::ReplicationOp;
 use super::super::schedules::OrchOp;
@@ -21,6 +21,8 @@ use super::table::{AclTable, Permission};
 /// 1/32 of `max_sessions` and of `max_locks` is reserved for the cluster members' own sessions and
 /// locks. Clients cannot use that reserve.
 const MEMBER_RESERVE_DIVISOR: u64 = 32;
+/// The limit on the bytes of locks follows `max_locks`, but is at least this high.
+const LOCK_BYTES_FLOOR: u64 = 64 << 20;
 
 /// Returns how much of `limit` a client with a quota of `percent` may use; at least 1.
 pub(crate) fn quota_of(limit: u64, percent: u32) -> u64 {
@@ -65,39 +67,40 @@ impl Caller {
     }
 }
 
-/// The number of new sessions and locks that a request needs.
+/// The sessions and locks that a request may add.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Demand {
     pub(crate) sessions: u64,
     pub(crate) locks: u64,
+    pub(crate) lock_bytes: u64,
 }
 
 impl Demand {
-    pub(crate) fn of(request: &Request) -> Demand {
-        match &request.op {
-            Op::OpenSession { .. } => Demand { sessions: 1, locks: 0 },
-            Op::Acquire { .. } => Demand { sessions: 0, locks: 1 },
-            Op::AcquireAll { keys, .. } => Demand { sessions: 0, locks: keys.len() as u64 },
-            _ => Demand::default(),
-        }
+    fn of(request: &Request) -> Demand {
+        let (keys, spec, wait_ms) = match &request.op {
+            Op::OpenSession { .. } => return Demand { sessions: 1, ..Demand::default() },
+            Op::Annotate { metadata, .. } => {
+                return Demand { lock_bytes: metadata.len() as u64, ..Demand::default() };
+            }
+            Op::Acquire { key, spec, wait_ms, .. } => (std::slice::from_ref(key), spec, wait_ms),
+            Op::AcquireAll { keys, spec, wait_ms, .. } => (keys.as_slice(), spec, wait_ms),
+            _ => return Demand::default(),
+        };
+        let bytes = |key| request_bytes(key, &spec.metadata, matches!(wait_ms, Some(1..)));
+        Demand { sessions: 0, locks: keys.len() as u64, lock_bytes: keys.iter().map(bytes).sum() }
+    }
+
+    /// Returns what exists, given the number of grants, waiters and lock-delays.
+    fn existing(sessions: u64, locks: u64, extra_bytes: u64) -> Demand {
+        Demand { sessions, locks, lock_bytes: locks * LOCK_BYTES + extra_bytes }
+    }
+
+    fn amounts(self) -> [u64; 3] {
+        [self.sessions, self.locks, self.lock_bytes]
     }
 
     pub(crate) fn is_none(self) -> bool {
         self == Demand::default()
-    }
-}
-
-impl AddAssign for Demand {
-    fn add_assign(&mut self, other: Demand) {
-        self.sessions += other.sessions;
-        self.locks += other.locks;
-    }
-}
-
-impl SubAssign for Demand {
-    fn sub_assign(&mut self, other: Demand) {
-        self.sessions -= other.sessions;
-        self.locks -= other.locks;
     }
 }
 
@@ -147,7 +150,8 @@ impl AclTable {
         check_quota_of((resource, limit), (client, percent), used, 1)
     }
 
-    /// Checks that `demand` fits within the client's quota and leaves the members' reserve intact.
+    /// Checks that a request fits within the client's quota and leaves the members' reserve
+    /// intact. Returns the demand that the caller must count as pending.
     ///
     /// `all` is the demand of all clients' requests that are in flight (not yet applied), and `own`
     /// is this client's part of `all`. A client without a certificate is anonymous and has no
@@ -160,14 +164,32 @@ impl AclTable {
         ledger: &Ledger,
         client: Option<&str>,
         (all, own): (Demand, Demand),
-        demand: Demand,
-    ) -> Result<()> {
+        request: &Request,
+    ) -> Result<Demand> {
+        let demand = Demand::of(request);
+        let is_retry = !demand.is_none() && ledger.is_retry(request);
+        // A repeated sequence number is never applied. A repeated secret does open a session if a
+        // queued operation ends the old one first, so that request stays pending as a new session.
+        if demand.is_none() || is_retry && demand.sessions == 0 {
+            return Ok(Demand::default());
+        }
+        let replaced = u64::from(is_retry);
         let Params { max_sessions, max_locks, .. } = *ledger.params();
-        let counts = ledger.counts();
-        for (setting, used, requested, max) in [
-            ("max_sessions", counts.sessions + all.sessions, demand.sessions, max_sessions),
-            ("max_locks", counts.locks + all.locks, demand.locks, max_locks),
-        ] {
+        let max_bytes = max_locks.saturating_mul(LOCK_BYTES).max(LOCK_BYTES_FLOOR);
+        let limits = [
+            ("max_sessions", max_sessions),
+            ("max_locks", max_locks),
+            ("bytes in locks, which follow max_locks", max_bytes),
+        ];
+        let rows = |existing: Demand, pending: Demand| {
+            let (existing, pending) = (existing.amounts(), pending.amounts());
+            (0..limits.len())
+                .map(move |n| (limits[n], existing[n] + pending[n], demand.amounts()[n]))
+        };
+        let (counts, names) = (ledger.counts(), &ledger.sessions.names);
+        let locks = counts.locks + names.delays;
+        let existing = Demand::existing(counts.sessions - replaced, locks, names.extra_bytes);
+        for ((setting, max), used, requested) in rows(existing, all) {
             let client_limit = max - max / MEMBER_RESERVE_DIVISOR;
             if requested != 0 && used + requested > client_limit {
                 return Err(Error::new(
@@ -179,10 +201,13 @@ impl AclTable {
                 ));
             }
         }
-        let Some(client) = client else { return Ok(()) };
-        let (usage, client) = (ledger.usage(client), (client, self.quota(client)));
-        let (sessions, locks) = (usage.sessions + own.sessions, usage.locks + own.locks);
-        check_quota_of(("max_sessions", max_sessions), client, sessions, demand.sessions)?;
-        check_quota_of(("max_locks", max_locks), client, locks, demand.locks)
+        let Some(client) = client else { return Ok(demand) };
+        let (counts, client) = (names.counts(client), (client, self.quota(client)));
+        let (sessions, locks) =
+            (counts.sessions.saturating_sub(replaced), counts.records + counts.delays);
+        rows(Demand::existing(sessions, locks, counts.extra_bytes), own).try_for_each(
+            |(limit, used, requested)| check_quota_of(limit, client, used, requested),
+        )?;
+        Ok(demand)
     }
 }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::Result;
 use crate::base::tagged::{Decode, Encode};
+use crate::base::{FeatureLevel, Result};
 
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::cost::ENTRY_BUDGET;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
-use super::charges::{Charge, Charges, Item};
+use super::charges::{Charge, Charges, FULL_ACCOUNTS, Item};
 use super::op::{AclOp, AclOutcome, AclQuery, AclQueryResult};
-use super::table::AclTable;
+use super::table::{AclTable, DEFAULT_QUOTA_PERCENT};
 
 /// Maximum number of charges in one snapshot part.
 const PART_ITEMS: usize = 512;
@@ -48,6 +48,17 @@ impl Acl {
 
     pub(crate) fn default_table(&self) -> Option<Arc<AclTable>> {
         self.default.clone()
+    }
+
+    /// Returns the quota of a client that is not the sender of the current operation.
+    pub(super) fn quota(&self, client: &str, level: FeatureLevel) -> u32 {
+        if !self.table.is_empty() {
+            self.table.quota(client)
+        } else if level >= FULL_ACCOUNTS {
+            self.default.as_ref().unwrap_or(&self.table).quota(client)
+        } else {
+            DEFAULT_QUOTA_PERCENT
+        }
     }
 
     /// Returns the ACL from which the servers' permissions are derived.

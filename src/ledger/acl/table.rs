@@ -14,7 +14,10 @@ use super::op::ClientKind;
 /// Maximum size of the ACL text, in bytes.
 pub const ACL_MAX: usize = 64 << 10;
 /// The default client quota, in percent.
-const DEFAULT_QUOTA_PERCENT: u32 = 10;
+pub(super) const DEFAULT_QUOTA_PERCENT: u32 = 10;
+/// The quota while there is no ACL. The clients then trust each other, and are usually one
+/// application. The remainder lets an operator work beside a client that has a leak.
+const TRUSTED_QUOTA_PERCENT: u32 = 90;
 /// Maximum length of a client name, in bytes.
 const CLIENT_MAX: usize = 255;
 /// Maximum number of permission rules that apply to one client. Each check visits all of them.
@@ -414,6 +417,9 @@ impl AclTable {
     /// Returns a client's quota as a percentage of each cluster limit. The first matching rule
     /// applies.
     pub(crate) fn quota(&self, client: &str) -> u32 {
+        if self.is_empty() {
+            return TRUSTED_QUOTA_PERCENT;
+        }
         let first = self.quota_index.matching(Some(client)).filter_map(|all| all.first()).min();
         first.map_or(DEFAULT_QUOTA_PERCENT, |at| self.quotas[*at])
     }

@@ -310,6 +310,8 @@ impl LockTable {
         let Some(record) = self.find_current_grant(cx, key.borrowed(), session, token) else {
             return self.not_holder(key.borrowed());
         };
+        let (name, before) = (cx.sessions[session].name_index, self.records[record].meta().len());
+        cx.sessions.names.resize(name, before as u64, metadata.len() as u64);
         self.records[record].set_meta(metadata);
         self.notify(cx, self.records[record].entry);
         Outcome::Annotated

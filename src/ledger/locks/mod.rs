@@ -16,6 +16,7 @@
 //!
 //! An operation that is made on behalf of a session requires that the session is live.
 
+mod charges;
 mod index;
 mod key_table;
 mod lock_ops;
@@ -31,6 +32,7 @@ mod table;
 mod timer;
 mod watch;
 
+pub(super) use charges::{LOCK_BYTES, request_bytes};
 pub(super) use short_grants::EXPIRIES_PER_RENEWAL;
 pub(super) use slab::OUTCOME_CACHED;
 pub(super) use snapshot::{DelayImage, KeyGroupImage, LockRecordImage};

@@ -11,6 +11,7 @@ use super::super::component::{Eligibility, LockChange};
 use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
+use super::super::sessions::Slot;
 use super::lock_ops::granted;
 use super::slab::{
     GATE, GROUP, GrantTerms, KeyDetails, NONE, OUTCOME_CACHED, PackedKey, SEMAPHORE, SHARED,
@@ -160,8 +161,9 @@ impl LockTable {
         self.notify(cx, entry);
     }
 
-    pub(super) fn join_queue(&mut self, cx: &OpContext<'_>, entry: u32, record: u32) {
+    pub(super) fn join_queue(&mut self, cx: &mut OpContext<'_>, entry: u32, record: u32) {
         let name = self.owner(cx.sessions, record).name_index;
+        cx.sessions.names.resize(name, 0, self.waiter_bytes(entry));
         self.index.add_waiter(record, &self.records[record], name);
         let group = u32::from(self.records[record].is(GROUP));
         let details = self.key_details_mut(entry);
@@ -178,12 +180,13 @@ impl LockTable {
         self.index_queue(entry, waiting - 1, waiting);
     }
 
-    fn leave_queue(&mut self, cx: &OpContext<'_>, record: u32) {
+    fn leave_queue(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let name = self.owner(cx.sessions, record).name_index;
         let r = &self.records[record];
         self.index.remove_waiter(r, name);
         let (entry, next, prev) = (r.entry, r.next(), r.prev());
         debug_assert!(r.is(WAITING), "only a waiter leaves a queue");
+        cx.sessions.names.resize(name, self.waiter_bytes(entry), 0);
         let group = u32::from(self.records[record].is(GROUP));
         if prev != NONE {
             self.records[prev].set_next(next);
@@ -350,19 +353,19 @@ impl LockTable {
         if reason == TerminationReason::Closed {
             return;
         }
-        self.start_lock_delay(cx, entry, id, at, delay);
+        self.start_lock_delay(cx, entry, (Slot::of(session), id), at, delay);
         if let Some(key) = key.filter(|_| !is_reported) {
             cx.report_loss(session, key, Token(id), reason);
         }
     }
 
-    /// Starts a lock-delay of `delay` ms at time `at`, caused by the loss of grant `token`. Never
-    /// shortens an existing lock-delay.
+    /// Starts a lock-delay of `delay` ms at time `at`, caused by the loss of `owner`'s grant
+    /// `token`. Never shortens an existing lock-delay.
     pub(super) fn start_lock_delay(
         &mut self,
         cx: &mut OpContext<'_>,
         entry: u32,
-        token: u64,
+        (owner, token): (Slot, u64),
         at: u64,
         delay: u32,
     ) {
@@ -371,11 +374,8 @@ impl LockTable {
         }
         let until = at + u64::from(delay);
         if until > self.key_details_mut(entry).delay_until {
-            let target = ExpiryTarget::Delay(self.entries[entry].details);
-            self.disarm(target);
-            let details = self.key_details_mut(entry);
-            (details.delay_until, details.delay_id) = (until, token);
-            self.arm(cx, target, until);
+            let name = cx.sessions[owner].name_index;
+            self.set_delay(cx, entry, (until, token), Some(name));
             self.notify_components(cx, entry, LockChange::Delayed(LedgerTime::from_millis(until)));
         }
     }
@@ -409,9 +409,7 @@ impl LockTable {
         let Some(details) = self.key_details(entry).filter(is_due) else { return };
         // The time 0 would mean that there is no lock-delay.
         let (until, ticket) = (cx.now.max(1), self.records[details.first_waiter].id);
-        let details = self.key_details_mut(entry);
-        (details.delay_until, details.delay_id) = (until, ticket);
-        self.arm(cx, ExpiryTarget::Delay(self.entries[entry].details), until);
+        self.set_delay(cx, entry, (until, ticket), None);
     }
 
     /// Grants the key to waiters in FIFO order, stopping at the first one that must keep waiting.
@@ -528,8 +526,7 @@ impl LockTable {
             && details.delay_until != 0
             && details.delay_until <= cx.now
         {
-            self.disarm(ExpiryTarget::Delay(self.entries[entry].details));
-            self.key_details_mut(entry).delay_until = 0;
+            self.clear_delay(cx, entry);
             cx.spend(1);
             changed = true;
         }

@@ -43,7 +43,7 @@ impl LockTable {
             return self.terminate_grant(cx, record, now, reason, delay);
         }
         let (entry, token, is_reported) = (r.entry, r.id, r.awaits_confirmation());
-        self.start_lock_delay(cx, entry, token, now, delay.unwrap_or(r.delay()));
+        self.start_lock_delay(cx, entry, (r.owner, token), now, delay.unwrap_or(r.delay()));
         if is_reported {
             return;
         }

@@ -479,7 +479,15 @@ pub(crate) struct KeyDetails {
     /// The token of the grant whose loss started the lock-delay. The token orders timers that have
     /// the same deadline.
     pub(crate) delay_id: u64,
+    /// The index of the session name that the lock-delay is charged to, or [`NONE`].
+    pub(crate) delay_owner: u32,
     pub(crate) timer_at: u64,
+}
+
+impl KeyDetails {
+    pub(crate) fn delay_owner(&self) -> Option<u32> {
+        (self.delay_owner != NONE).then_some(self.delay_owner)
+    }
 }
 
 impl Default for KeyDetails {
@@ -497,6 +505,7 @@ impl Default for KeyDetails {
             groups: 0,
             delay_until: 0,
             delay_id: 0,
+            delay_owner: NONE,
             timer_at: 0,
         }
     }

@@ -7,7 +7,7 @@ use super::super::common::NEVER;
 use super::super::context::OpContext;
 use super::super::sessions::Sessions;
 use super::multi_key::KeyGroup;
-use super::slab::{GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
+use super::slab::{GrantTerms, NONE, PackedKey, Revocation, SEMAPHORE, WAITING};
 use super::table::{LockTable, Requester};
 use super::timer::ExpiryTarget;
 
@@ -72,17 +72,22 @@ impl LockTable {
         })
     }
 
-    /// Returns the lock-delays, ordered by ID.
-    pub(crate) fn delay_images(&self) -> Vec<DelayImage> {
-        let mut delays = Vec::new();
-        for entry in self.entries.iter().filter(|entry| entry.details != NONE) {
-            let details = &self.key_details[entry.details];
-            if let Some(key) = entry.name.key().filter(|_| details.delay_until != 0) {
-                delays.push(DelayImage { id: details.delay_id, key, until: details.delay_until });
-            }
-        }
-        delays.sort_unstable_by_key(|delay| delay.id);
-        delays
+    /// Iterates over the lock-delays, ordered by ID, each with the name that it is charged to.
+    pub(crate) fn delay_images<'a>(
+        &'a self,
+        sessions: &'a Sessions,
+    ) -> impl Iterator<Item = (DelayImage, Option<&'a str>)> + Clone {
+        let in_use = self.entries.iter().filter(|entry| entry.details != NONE);
+        let mut delayed = Vec::from_iter(in_use.filter(|entry| {
+            !matches!(entry.name, PackedKey::Vacant)
+                && self.key_details[entry.details].delay_until != 0
+        }));
+        delayed.sort_unstable_by_key(|entry| self.key_details[entry.details].delay_id);
+        delayed.into_iter().filter_map(|entry| {
+            let (details, key) = (&self.key_details[entry.details], entry.name.key()?);
+            let owner = details.delay_owner().map(|at| sessions.names.name_at(at));
+            Some((DelayImage { id: details.delay_id, key, until: details.delay_until }, owner))
+        })
     }
 
     /// Iterates over the waiting multi-key requests, oldest first.
@@ -145,11 +150,15 @@ impl LockTable {
         Ok(())
     }
 
-    pub(crate) fn load_delay(&mut self, cx: &mut OpContext<'_>, image: &DelayImage) {
+    pub(crate) fn load_delay(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        image: &DelayImage,
+        owner: Option<&str>,
+    ) {
         let (entry, _) = self.entry_for(image.key.borrowed());
-        let details = self.key_details_mut(entry);
-        (details.delay_until, details.delay_id) = (image.until, image.id);
-        self.arm(cx, ExpiryTarget::Delay(self.entries[entry].details), image.until);
+        let owner = owner.map(|name| cx.sessions.names.register(name));
+        self.set_delay(cx, entry, (image.until, image.id), owner);
     }
 
     pub(crate) fn load_group(&mut self, image: KeyGroupImage) {

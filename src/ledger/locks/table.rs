@@ -152,7 +152,7 @@ impl LockTable {
         let session = &mut cx.sessions[owner];
         self.append_to_session(session, record);
         let name_index = session.name_index;
-        cx.sessions.names.add_record(name_index);
+        cx.sessions.names.add_record(name_index, self.key_bytes(entry) + terms.meta.len() as u64);
         record
     }
 
@@ -197,7 +197,9 @@ impl LockTable {
         let session = &mut cx.sessions[self.records[record].owner];
         self.unlink_from_session(session, record);
         let name_index = session.name_index;
-        cx.sessions.names.remove_record(name_index);
+        let r = &self.records[record];
+        let extra_bytes = self.key_bytes(r.entry) + r.meta().len() as u64;
+        cx.sessions.names.remove_record(name_index, extra_bytes);
         self.records[record].vacate();
         self.records.release(record);
         self.record_count -= 1;

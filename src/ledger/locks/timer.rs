@@ -102,8 +102,8 @@ impl LockTable {
                 }
                 self.serve_queue(cx, entry);
             }
-            ExpiryTarget::Delay(details) => {
-                self.key_details[details].delay_until = 0;
+            ExpiryTarget::Delay(_) => {
+                self.clear_delay(cx, entry);
                 self.serve_queue(cx, entry);
             }
         }

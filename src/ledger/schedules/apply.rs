@@ -9,7 +9,7 @@ use crate::base::text::truncated;
 use crate::base::{Key, Token};
 use crate::ledger::Decision;
 
-use super::super::acl::Item;
+use super::super::acl::{FULL_ACCOUNTS, Item};
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
@@ -100,6 +100,16 @@ impl OrchestratorState {
                 self.record_listing(schedule, Err(reason), cx)
             }
         };
+        if let OrchOp::Claim(claim) = op {
+            self.charge_records(&claim.schedule, cx);
+        } else if let OrchOp::Define { schedule, .. } = op {
+            self.charge_records(&schedule.id, cx);
+        } else if let OrchOp::Skip { schedule, .. }
+        | OrchOp::ListTargets { schedule, .. }
+        | OrchOp::Remove { schedule, .. } = op
+        {
+            self.charge_records(schedule, cx);
+        }
         if self.version != before {
             cx.wake_driver();
         }
@@ -546,6 +556,7 @@ impl OrchestratorState {
         cx.common.decide(Decision::Finished(run, state as u8));
         self.definition_bytes -= r.definition_bytes();
         cx.release_charge(&Item::Run(run));
+        cx.release_charge(&Item::Checkpoints(run));
         match r.worker {
             Some(worker) => cx.wake(worker),
             None => cx.wake_driver(),
@@ -606,6 +617,7 @@ impl OrchestratorState {
                 self.create_run(&r.schedule, &target, tick_ms, cx);
             }
         }
+        self.charge_records(&r.schedule, cx);
         self.touch(&r.schedule);
     }
 
@@ -651,7 +663,11 @@ impl OrchestratorState {
             is_cancelled_by_operator: false,
             client: None,
         };
-        self.definition_bytes += run.definition_bytes();
+        let bytes = run.definition_bytes();
+        self.definition_bytes += bytes;
+        if cx.common.level >= FULL_ACCOUNTS {
+            cx.charge_payer(&Item::Schedule(schedule.to_owned()), Item::Run(id), bytes);
+        }
         self.run_index.insert(&run);
         self.runs.insert(id, run);
         Some(id)

@@ -12,6 +12,7 @@ use crate::ledger::Decision;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, WindowStatus};
+use super::quotas::RECORD_BYTES_MAX;
 use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
 use super::state::{ACTIVE_MAX, OrchestratorState, Run, RunState, ScheduleEntry, encoded_size};
 use super::time::count_early;
@@ -79,6 +80,9 @@ impl OrchestratorState {
         if let Some(rejection) = self.check_schedule(entry, now_ms, (false, false), claim.window) {
             return rejection;
         }
+        if !Self::has_room_for_records(entry, cx) {
+            return OrchOutcome::Limit { max: RECORD_BYTES_MAX };
+        }
         let definition = entry.definition.clone();
         if let Some(RunScope::EachNode { halt_after_failures, .. }) = definition.scope
             && halt_after_failures != 0
@@ -101,7 +105,7 @@ impl OrchestratorState {
         if entry.active.len() as u64 >= ACTIVE_MAX {
             return OrchOutcome::Limit { max: ACTIVE_MAX };
         }
-        if !self.has_capacity(encoded_size(&definition)) {
+        if !self.has_capacity(encoded_size(&definition)) || !Self::has_room_for_run(entry, cx) {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
         if let Some(rejection) = self.check_capacity(&definition, claim.worker, cx) {
@@ -459,6 +463,9 @@ impl OrchestratorState {
         }
         if entry.active.len() as u64 >= ACTIVE_MAX {
             return OrchOutcome::Limit { max: ACTIVE_MAX };
+        }
+        if !Self::has_room_for_records(entry, cx) {
+            return OrchOutcome::Limit { max: RECORD_BYTES_MAX };
         }
         let params_bytes = params.as_ref().map_or(0, |params| params.len() as u64);
         if !self.has_capacity(encoded_size(&entry.definition) + params_bytes) {

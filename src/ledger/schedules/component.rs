@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::base::{Key, Result, SessionId};
 
+use super::super::acl::FULL_ACCOUNTS;
 use super::super::component::{Component, ComponentContext, LockChange, QueryContext};
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
@@ -12,7 +13,7 @@ use super::query::{OrchQuery, OrchQueryResult};
 use super::quotas::session_amounts;
 use super::snapshot::OrchImage;
 use super::state::OrchestratorState;
-use super::{DRIVER_KEY, SCHEDULES_WATCH_KEY, bounds};
+use super::{DEFINITION_BYTES_MAX, DRIVER_KEY, SCHEDULES_WATCH_KEY, bounds};
 
 impl Component for OrchestratorState {
     type Op = OrchOp;
@@ -61,6 +62,14 @@ impl Component for OrchestratorState {
         }
         let mut amounts = self.amounts(op);
         amounts.extend(session_amounts(op, cx.session));
+        if cx.common.level >= FULL_ACCOUNTS
+            && let Some((item, bytes)) = self.checkpoint_amount(op)
+        {
+            if !cx.limit_allows(&item, bytes) {
+                return Ok(OrchOutcome::Limit { max: DEFINITION_BYTES_MAX });
+            }
+            amounts.insert(item, bytes);
+        }
         cx.check_quota(&amounts)?;
         let outcome = self.execute(op, cx);
         if outcome.took_effect() {

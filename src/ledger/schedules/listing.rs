@@ -15,6 +15,7 @@ use super::super::acl::Item;
 use super::super::component::ComponentContext;
 use super::apply::truncate_message;
 use super::op::{OrchInvalidReason, OrchOutcome};
+use super::quotas::RECORD_BYTES_MAX;
 use super::schedule::{DEFINITION_BYTES_MAX, RunScope, Schedule};
 use super::state::{OrchestratorState, ScheduleEntry, Worker};
 
@@ -167,6 +168,10 @@ impl OrchestratorState {
             let total = self.definition_bytes - before + after;
             if after > before && total > DEFINITION_BYTES_MAX {
                 return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
+            }
+            let added = targets.len().saturating_sub(entry.targets.len());
+            if !Self::has_room_for_targets(entry, added, cx) {
+                return OrchOutcome::Limit { max: RECORD_BYTES_MAX };
             }
             self.definition_bytes = total;
             // Both maps are sorted, and a search for each of thousands of long names is slow.

@@ -87,6 +87,7 @@ pub use op::{
     SkipReason, WindowStatus,
 };
 pub use query::{OrchQuery, OrchQueryResult, RunInfo, ScheduleInfo, TaskInfo};
+pub(super) use quotas::RECORD_BYTES_MAX;
 pub use schedule::{
     DEFINITION_BYTES_MAX, FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, LIST_ITEMS_MAX,
     MISFIRE_LIMIT_MAX, MisfirePolicy, NAME_MAX, OVERLAP_LIMIT_MAX, OverlapPolicy, PARAMS_MAX,

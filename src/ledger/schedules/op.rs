@@ -7,6 +7,7 @@ use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 use crate::base::{SessionId, Status, Token};
 
 use super::listing::TargetNodes;
+use super::quotas::RECORD_BYTES_MAX;
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 use super::workers::WorkerSpec;
 
@@ -711,6 +712,12 @@ impl From<OrchOutcome> for Error {
                 format!(
                     "schedules and runs: total size limit of {DEFINITION_BYTES_MAX} bytes reached"
                 ),
+            ),
+            OrchOutcome::Limit { max: RECORD_BYTES_MAX } => Error::new(
+                Status::Limit,
+                "cannot add a run or a target: the bytes in the records of schedules have reached their \
+                 limit, or the quota of the schedule's author; remove schedules that have many \
+                 targets or failed tasks",
             ),
             OrchOutcome::Limit { max } => Error::new(
                 Status::Limit,

@@ -1,13 +1,78 @@
 //! Computes what each operation of the orchestrator (the job scheduler) charges against the
 //! caller's quota.
 
-use super::super::acl::{Amounts, Item};
+use super::super::acl::{Amounts, FULL_ACCOUNTS, Item, Resource};
+use super::super::component::ComponentContext;
 use super::op::{OrchOp, OrchOutcome};
-use super::state::{OrchestratorState, encoded_size};
+use super::state::{OrchestratorState, ScheduleEntry, encoded_size};
 use super::workers::worker_bytes;
 use crate::base::{CollectTree, SessionId, tagged};
 
+/// Maximum total of [`ScheduleEntry::record_bytes`].
+pub const RECORD_BYTES_MAX: u64 = 2 << 30;
+/// What a target's record counts for, with its last failure. Like the next weight, it is a rule.
+const TARGET_BYTES: usize = 768;
+/// What a watermark, a buffered tick, or a task in the history counts for.
+const NAME_BYTES: usize = 192;
+
+impl ScheduleEntry {
+    /// Returns the size of what a schedule records beyond the history of a single task and target.
+    fn record_bytes(&self) -> u64 {
+        let tasks: usize = self.history.iter().map(|record| record.tasks.len()).sum();
+        let names = tasks + self.watermarks.len().saturating_sub(1) + self.buffer.len();
+        (names * NAME_BYTES + self.targets.len().saturating_sub(1) * TARGET_BYTES) as u64
+    }
+}
+
 impl OrchestratorState {
+    /// Updates the charge for a schedule's records, which the schedule's payer bears.
+    pub(super) fn charge_records(&self, id: &str, cx: &mut ComponentContext<'_>) {
+        if cx.common.level >= FULL_ACCOUNTS {
+            let bytes = self.schedules.get(id).map_or(0, ScheduleEntry::record_bytes);
+            let records = Item::ScheduleRecords(id.to_owned());
+            cx.charge_payer(&Item::Schedule(id.to_owned()), records, bytes);
+        }
+    }
+
+    /// Returns whether a schedule may have a further run or tick, which will add to its records.
+    /// The quota never stops a schedule that has no such records and one run at a time.
+    pub(super) fn has_room_for_records(entry: &ScheduleEntry, cx: &ComponentContext<'_>) -> bool {
+        (entry.record_bytes() == 0 && entry.active.is_empty())
+            || Self::has_room_for_targets(entry, 1, cx)
+    }
+
+    /// Returns whether a schedule may have records for `count` more targets.
+    pub(super) fn has_room_for_targets(
+        entry: &ScheduleEntry,
+        count: usize,
+        cx: &ComponentContext<'_>,
+    ) -> bool {
+        let (id, more) = (&entry.definition.id, (count * TARGET_BYTES) as u64);
+        cx.common.level < FULL_ACCOUNTS
+            || count == 0
+            || (cx.payer_has_room(&Item::Schedule(id.clone()), Resource::RecordBytes, more)
+                && cx.limit_allows(&Item::ScheduleRecords(id.clone()), entry.record_bytes() + more))
+    }
+
+    /// Returns whether the quota of a schedule's payer allows a run for a tick. One run is always
+    /// allowed, so that definitions which fill the quota still run.
+    pub(super) fn has_room_for_run(entry: &ScheduleEntry, cx: &ComponentContext<'_>) -> bool {
+        cx.common.level < FULL_ACCOUNTS || entry.active.is_empty() || {
+            let schedule = Item::Schedule(entry.definition.id.clone());
+            cx.payer_has_room(&schedule, Resource::ScheduleBytes, encoded_size(&entry.definition))
+        }
+    }
+
+    /// If an operation will store a checkpoint, returns the size of the run's checkpoints after it.
+    pub(super) fn checkpoint_amount(&self, op: &OrchOp) -> Option<(Item, u64)> {
+        let OrchOp::Checkpoint { run, token, task, data, number } = op else { return None };
+        let run = self.runs.get(run).filter(|run| run.token == Some(*token))?;
+        let old = run.tasks.get(usize::from(*task))?;
+        let total: usize = run.tasks.iter().map(|task| task.checkpoint.len()).sum();
+        let bytes = (total - old.checkpoint.len() + data.len()) as u64;
+        (old.checkpoint_number < Some(*number)).then_some((Item::Checkpoints(run.id), bytes))
+    }
+
     /// Returns the amounts that an operation charges or releases if it takes effect.
     pub(in crate::ledger) fn amounts(&self, op: &OrchOp) -> Amounts {
         let definition = |id: &String, count, bytes| {
@@ -32,8 +97,8 @@ impl OrchestratorState {
             OrchOp::Budget { name, limit } => {
                 Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])
             }
-            // The driver starts the scheduled runs on behalf of all clients, so those runs are not
-            // charged to the driver. See also `session_amounts`.
+            // The driver starts the scheduled runs on behalf of all clients, so those runs are
+            // charged to their schedules. See also `session_amounts` and `checkpoint_amount`.
             OrchOp::Join { .. }
             | OrchOp::Leave
             | OrchOp::Claim(_)

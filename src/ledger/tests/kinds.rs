@@ -66,13 +66,15 @@ kinds! {
         ReportLapse;
     MigrationOp: Fence AcknowledgeFence Unfence Cutover Progress CleanupDone;
 
-    SnapshotPart: Sessions Records Delays Group Component TerminatedSessions End Level Floors;
+    SnapshotPart: Sessions Records Delays Group Component TerminatedSessions End Level Floors
+        ChargedDelays;
     IssuedLeaseImage: Leases;
     OrchImage: Common Schedules Runs Time Early Items;
     OrchestratorItem: Worker Name Budget Removed OutdatedRun DepartedLister Sweep UncheckedFrom;
     AclImage: Text Charges DefaultText;
     Item: Job IssuedLease Campaign HandoverRecord Schedule ScheduleDefinition Run Budget
-        CatalogObject CatalogKind CatalogHost ScheduleTargets Worker WorkerSpec;
+        CatalogObject CatalogKind CatalogHost ScheduleTargets Worker WorkerSpec Checkpoints
+        ScheduleRecords;
     ReplicationImage: Rows Progress Tasks Unsettled Sweep;
     TableRow: Settings Node Group Migration Finished Shards NodeDeleted GroupDeleted
         MigrationDeleted Revision;

@@ -237,7 +237,7 @@ fn schedule_rows(stage: &mut Stage, app: SessionId) {
     }
     stage.apply_as_client(app, OrchOp::Remove { schedule: "removed".into(), expected: None });
     stage.apply(app, OrchOp::RequestTargets { schedule: "each".into() });
-    let targets = BTreeMap::from([("t1".into(), vec!["app".into()])]);
+    let targets = BTreeMap::from(["t1", "t2"].map(|name| (name.into(), vec!["app".into()])));
     stage.apply_as_client(app, OrchOp::ListTargets { schedule: "each".into(), targets });
     stage.apply_as_client(app, trigger("each", "t1", "key", None));
 }

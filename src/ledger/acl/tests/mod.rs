@@ -486,12 +486,8 @@ fn quotas_count_sessions_and_locks_by_name() {
 
     let table = table("batch quota 50%");
     let check_quota = |ledger: &Ledger, client, pending, request: &Request| {
-        table.check_quota(
-            ledger,
-            client,
-            (Demand { locks: pending, sessions: 0 }, Demand { locks: pending, sessions: 0 }),
-            Demand::of(request),
-        )
+        let pending = Demand { locks: pending, ..Demand::default() };
+        table.check_quota(ledger, client, (pending, pending), request)
     };
     check_quota(&ledger, Some("web"), 0, &acquire(10)).unwrap();
     let full = check_quota(&ledger, Some("web"), 1, &acquire(10)).unwrap_err();
