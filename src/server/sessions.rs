@@ -116,7 +116,7 @@ impl ClientSessions {
     pub fn process(&self, session: SessionId) -> Option<String> {
         const LENGTH_MAX: usize = 96;
         let inner = self.inner();
-        let stated = &inner.listeners_by_session.get(&session)?.remote().hello.address;
+        let stated = &inner.by_session.get(&session)?.listener.as_ref()?.remote().hello.address;
         (!stated.is_empty()).then(|| stated.chars().take(LENGTH_MAX).collect())
     }
 
