@@ -3,6 +3,8 @@
 use std::fmt;
 
 use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509CertificateParser;
+use x509_parser::nom::Parser;
 
 use crate::base::{Error, NodeId, Result, Status};
 
@@ -69,24 +71,6 @@ fn name(uri: &str) -> Option<(String, Party)> {
     (!cluster.is_empty()).then(|| (cluster.to_owned(), party))
 }
 
-/// Splits off the next DER element. Returns its tag, its content, and the rest of `der`.
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&tag, rest) = der.split_first()?;
-    let (&first, rest) = rest.split_first()?;
-    let (length, rest) = if first < 0x80 {
-        (usize::from(first), rest)
-    } else {
-        let count = usize::from(first & 0x7f);
-        if count == 0 || count > 4 {
-            return None;
-        }
-        let (bytes, rest) = rest.split_at_checked(count)?;
-        (bytes.iter().fold(0, |n, b| n << 8 | usize::from(*b)), rest)
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((tag, content, rest))
-}
-
 /// A validity period, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Validity {
@@ -96,59 +80,16 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Reads `Certificate.tbsCertificate.validity` (RFC 5280, section 4.1).
     pub fn parse(der: &[u8]) -> Option<Validity> {
-        let (_, certificate, _) = element(der)?;
-        let (_, mut rest, _) = element(certificate)?;
-        let (tag, _, after) = element(rest)?;
-        // Skip the optional version field, which has the explicit tag 0.
-        if tag == 0xa0 {
-            rest = after;
-        }
-        // Skip the serial number, signature algorithm and issuer.
-        for _ in 0..3 {
-            rest = element(rest)?.2;
-        }
-        let (_, validity, _) = element(rest)?;
-        let (tag, time, rest) = element(validity)?;
-        // Some CAs are valid from a date before the Unix epoch.
-        let not_before_s = seconds(tag, time).unwrap_or(0);
-        let (tag, time, _) = element(rest)?;
-        Some(Validity { not_before_s, not_after_s: seconds(tag, time)? })
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let (_, certificate) = parser.parse(der).ok()?;
+        let validity = certificate.validity();
+        Some(Validity {
+            // Some CAs are valid from a date before the Unix epoch.
+            not_before_s: validity.not_before.timestamp().try_into().unwrap_or(0),
+            not_after_s: validity.not_after.timestamp().try_into().ok()?,
+        })
     }
-}
-
-/// Converts a UTCTime (`YYMMDDHHMMSSZ`) or GeneralizedTime (`YYYYMMDDHHMMSSZ`) to seconds since
-/// the Unix epoch. RFC 5280 requires both to be in UTC.
-fn seconds(tag: u8, time: &[u8]) -> Option<u64> {
-    let digits = time.strip_suffix(b"Z")?;
-    if !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let number = |part: &[u8]| part.iter().fold(0u64, |n, d| n * 10 + u64::from(d - b'0'));
-    let (year, rest) = match (tag, digits.len()) {
-        (0x17, 12) => match number(&digits[..2]) {
-            yy @ 50.. => (1900 + yy, &digits[2..]),
-            yy => (2000 + yy, &digits[2..]),
-        },
-        (0x18, 14) => (number(&digits[..4]), &digits[4..]),
-        _ => return None,
-    };
-    let [month, day, hour, minute, second] = [0, 2, 4, 6, 8].map(|at| number(&rest[at..at + 2]));
-    if year < 1970
-        || !(1..=12).contains(&month)
-        || !(1..=31).contains(&day)
-        || hour > 23
-        || minute > 59
-        || second > 60
-    {
-        return None;
-    }
-    // Count years from March, so that the leap day is the last day of the year.
-    let (y, m) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * y + y / 4 - y / 100 + y / 400 + (153 * m + 2) / 5 + day - 1;
-    // 719,468 is the number of days from 0000-03-01 to 1970-01-01.
-    Some((days - 719_468) * 86_400 + hour * 3600 + minute * 60 + second)
 }
 
 #[cfg(test)]
@@ -167,19 +108,13 @@ mod tests {
 
     #[test]
     fn parses_validity_times() {
-        assert_eq!(seconds(0x17, b"700101000000Z"), Some(0));
-        assert_eq!(seconds(0x17, b"240229235959Z"), Some(1_709_251_199));
-        assert_eq!(seconds(0x18, b"20500301000000Z"), Some(2_529_705_600));
-        assert_eq!(seconds(0x17, b"490101000000Z"), Some(2_493_072_000));
-        for bad in [
-            &b"240229235959"[..],
-            b"2402292359590Z",
-            b"241329235959Z",
-            b"xx0229235959Z",
-            b"500101000000Z",
-        ] {
-            assert_eq!(seconds(0x17, bad), None, "{bad:?}");
-        }
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        // Dates from 2050 on have another encoding.
+        (params.not_before, params.not_after) =
+            (rcgen::date_time_ymd(1960, 1, 1), rcgen::date_time_ymd(2050, 3, 1));
+        let validity = Validity::parse(params.self_signed(&key).unwrap().der()).unwrap();
+        assert_eq!((validity.not_before_s, validity.not_after_s), (0, 2_529_705_600));
     }
 
     #[test]
@@ -209,7 +144,6 @@ mod tests {
         #[test]
         fn parser_never_panics(bytes: Vec<u8>) {
             let _ = Validity::parse(&bytes);
-            let _ = seconds(0x17, &bytes);
             prop_assert!(Certificate::parse(&CertificateDer::from(bytes)).is_err());
         }
 
