@@ -51,5 +51,5 @@ def test_every_program_has_a_test():
     ],
 )
 def test_program_without_a_test_is_detected(markdown):
-    (block,) = parse("page.md", markdown)
+    (block,) = parse("README.md", markdown)
     assert is_ignored(block, {"known"})
