@@ -27,6 +27,19 @@ Exit status: that of COMMAND (128 + N if signal N killed it, 127 if it was not f
 value of -E, if the lock is busy; 69 if the cluster is unavailable; 75 if the lock was lost, or \
 could not be renewed in time, while COMMAND was running; 77 if the cluster rejects this client.";
 
+const RULES: &str = "\
+A lock prevents concurrent runs, not repeated runs: if cron starts a short job on three machines, \
+each may run it in turn. To run it only once, use `tenure once`.
+
+If renewals fail, the job receives SIGTERM while the grace period is still left of the TTL, and \
+SIGKILL just before the lock expires. With the defaults, the job survives an outage of the cluster \
+of 8 s; with --ttl 60, one of 28 s. After a forced release, the next holder waits until the job \
+has stopped. Ctrl-Z leaves the lock held.
+
+The job is therefore dead before the next holder starts, unless the supervisor is paused, both of \
+this command's processes are killed, or you pass --on-loss continue. In those cases, and for \
+requests that the job has already sent, only the fencing token rules out late writes.";
+
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// The default TTL, unless the grace period needs a longer one.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -40,6 +53,7 @@ const KILL_MARGIN_MAX: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
+#[command(after_long_help = [DETAILS, job::SUPERVISION, RULES].join("\n\n"))]
 pub struct Args {
     /// Acquire a shared lock
     #[arg(short, long)]

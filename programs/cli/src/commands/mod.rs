@@ -76,7 +76,7 @@ pub enum Command {
     ///
     /// Use this only if a majority of the data directories is permanently lost. The other members
     /// can never rejoin with their existing directories, and are shut down if they are running.
-    /// Stop the surviving member first, and follow docs/operations/recover.md. Exit status 1: the
+    /// Stop the surviving member first, and follow docs/operations/backup.md. Exit status 1: the
     /// recovery failed and the directory is unchanged.
     Recover(recover::Args),
 

@@ -32,6 +32,24 @@ Exit status: that of COMMAND (128 + N if signal N killed it); 0, or the value of
 machine claimed the tick; 69 if the cluster has no quorum, in which case COMMAND does not run; 126 \
 or 127 if COMMAND cannot be started.";
 
+const RULES: &str = "\
+Each machine determines the tick from its own clock. A tick is current from 30 s before its time \
+until 30 s before the next tick, or half the interval if that is less. Small clock differences \
+therefore do not matter, and a machine that starts late finds the tick claimed.
+
+--every counts in UTC, so use --cron for a local time of day. Without --zone, the command fails \
+with status 64 if the job has run since the previous tick at a time that is not a tick in this \
+machine's zone. That happens if the machines' zones differ, and can happen once after the \
+expression changes.
+
+A tick is started at most once: it is not retried if COMMAND fails or the machine crashes. A run \
+that lasts past the next tick overlaps with that tick's run, unless you add a lock:
+
+  tenure once report --every 1h -- tenure lock -n report -- ./report
+
+A machine whose clock is ahead claims ticks early, and the job does not run again until real time \
+has passed them. To resume the job sooner, rename it.";
+
 /// The search path of execvp(3) if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
 
@@ -40,6 +58,7 @@ const CRON_DELAY_MS: i64 = 5 * 60_000;
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
+#[command(after_long_help = [DETAILS, RULES, job::SUPERVISION].join("\n\n"))]
 pub struct Args {
     #[command(flatten)]
     ticks: Ticks,

@@ -59,6 +59,20 @@ pub use self::supervisor::{Finished, Supervisor};
 use crate::error::{Error, Exit, Result};
 use crate::{os, signals};
 
+/// The part of `--help` that `tenure lock` and `tenure once` share.
+pub const SUPERVISION: &str = "\
+The job consists of COMMAND and all of its descendants, even those that become daemons. Work that \
+it hands to another service, such as a container runtime, is not part of it. This command waits \
+for the whole job, and also works as PID 1 of a container.
+
+SIGTERM, SIGHUP and SIGINT are forwarded to COMMAND. Once it has exited, the rest of the job \
+receives SIGTERM, and SIGKILL after --grace. Processes of other users cannot be signaled, so the \
+command waits for them.
+
+This command runs as two processes: the one that you started, and a supervisor. If one of them is \
+killed, the other stops the job. If both are killed at once, the descendants of COMMAND keep \
+running, unless a systemd service or a container stops them.";
+
 /// Maximum interval between checks that the lock is still held. A job that is being stopped is
 /// polled at the same interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -61,6 +61,9 @@ pub enum Action {
     /// for the --settle time. The roll stops at the first failure. If the initial check fails, the
     /// node stays in service; after any later failure, the node stays evacuated.
     ///
+    /// COMMAND may pass a node's name to a shell, so the roll does not start if a name begins with
+    /// `-`, or has characters other than letters, digits and `._-/:@,+=`.
+    ///
     /// Example: `tenure server roll -- ssh {node} systemctl restart mydb`
     Roll(roll::Roll),
 }
