@@ -25,9 +25,7 @@ export JOBS ?= $(shell echo $$((2 * $$(nproc))))
 VENV := $(CURDIR)/.venv
 PY := $(VENV)/bin/python
 SETUP := scripts/setup.sh $(VENV) tools
-# `make test-all` sets TEST_REPORTS.
-REPORT := $(TEST_REPORTS:%=--junitxml %/pytest.xml)
-PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal $(REPORT) $(TESTS)
+PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal $(TESTS)
 WITH_RIGS := PYTHONPATH="$(CURDIR)/tests/python/rigs" $(PY)
 SQL_PROGRAM := $(if $(filter 1,$(SQL)),tenure-sql)
 PYTHON_SOURCES := python tests/python tests/models examples integrations bench scripts
@@ -73,6 +71,7 @@ fix: ## format the sources and regenerate the generated files
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \
 	  statements::tests::docs_list_every_table_and_column
+	@$(PY) scripts/evidence.py
 
 bench: ## print one JSON line per result; SUITE=gate,lock,cluster (see bench/README.md)
 	@$(SETUP) native >&2
@@ -95,14 +94,10 @@ server: native-setup lib ## `lib`, and the example server kvgate
 redis-module: native-setup lib ## `lib`, and the Redis module
 	@scripts/redis-module.sh debug
 
-.PHONY: docs evidence timeline screenshots
+.PHONY: docs timeline screenshots
 docs: ## build the documentation site into build/docs, and check its links
 	@$(SETUP) docs
 	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
-
-evidence: ## add the results of `make release` and `make test-all` to the evidence page
-	@$(SETUP)
-	@$(PY) scripts/evidence/page.py
 
 timeline: server ## redraw the README's timelines from runs of the demo
 	@$(WITH_RIGS) examples/demo/timeline.py docs/images/failover-timeline.svg
@@ -141,10 +136,10 @@ release-check: ## `dist`, then test each artifact as installed (as root)
 	@$(MAKE) dist CPUS="$(ALL_CPUS)"
 	@rm -rf $(HELPERS)
 	@$(PY) -m zipfile -e dist/*_x86_64.whl $(HELPERS)
-	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release $(REPORT) \
+	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release \
 	  $(or $(TESTS),tests/python/release)
 	@echo "make release-check: passed"
 
 release: ## build and check a release of this revision, or resume (as root, with micromamba)
 	@$(SETUP)
-	@scripts/release/run.sh $(PY)
+	@scripts/release/run.sh

@@ -61,4 +61,3 @@ TENURE_ASAN=1 TENURE_TEST_TIME_SCALE=${TENURE_TEST_TIME_SCALE:-2} RUST_BACKTRACE
   "${tests[@]/#/tests/python/}" ||
   [ -e "$target/reports/tests.xml" ]
 "$venv/bin/python" tests/python/support/asanlog.py "$target/reports" $minimum_tests
-echo "RESULT passed asan: the C and C++ programs, and at least $minimum_tests Python tests"

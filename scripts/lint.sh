@@ -16,7 +16,7 @@ git grep -lzE '^(#!/bin/(ba)?sh|# shellcheck shell=bash)$' -- ':!*.md' ':!*.py' 
 
 echo "lint: mutants and the evidence page"
 "$bin/python" scripts/mutants.py --check
-"$bin/python" scripts/evidence/page.py --check
+"$bin/python" scripts/evidence.py --check
 
 echo "lint: one build of the core"
 # Prints the core and its dependencies, with the features that they have in a build of the packages.

@@ -8,12 +8,8 @@ python=$venv/bin/python
 
 setup() { scripts/setup.sh "$venv" tools "$@"; }
 read -r -a tests <<<"${TESTS:-}"
-pytest=("$python" -m pytest --junitxml "$TEST_REPORTS/pytest.xml")
+pytest=("$python" -m pytest)
 suite() { "${pytest[@]}" -n "$JOBS" --dist worksteal --suite "$@" "${tests[@]}"; }
-
-# Reports a part that has no checks of its own. Usage: passed EXTENT
-part=$1
-passed() { echo "RESULT passed $part: $1"; }
 
 # Random tests use a fixed seed without these variables.
 export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
@@ -22,11 +18,7 @@ export TENURE_SEED=$SEED PROPTEST_RNG_SEED=$SEED
 sweep() { "$python" "${@:2}" --seed "$SEED" --minutes "${MINUTES:-$1}"; }
 
 case $1 in
-  test | release-check) make "$1" ;;
-  lint)
-    make lint
-    passed "format, lints and types"
-    ;;
+  lint | test | release-check) make "$1" ;;
   variants)
     setup native etcd
     make server redis-module
@@ -115,7 +107,7 @@ case $1 in
       "$environment/bin/pip" install -q --disable-pip-version-check -c requirements-dev.txt \
         eventlet gevent gunicorn mypy pytest{,-asyncio,-timeout,-xdist}
       echo "$PWD/python" >"$environment/lib/python$version/site-packages/tenure-dev.pth"
-      "$environment/bin/python" -m pytest --junitxml "$TEST_REPORTS/pytest-$version.xml" \
+      "$environment/bin/python" -m pytest \
         -n "$JOBS" --dist worksteal "${tests[@]:-tests/python/runtime}" || status=1
     done
     exit $status
@@ -162,7 +154,6 @@ case $1 in
     setup
     for model in failsafe failover; do
       "$python" "tests/models/$model.py"
-      echo "RESULT passed $model: every state"
     done
     ;;
   fuzz)
@@ -175,12 +166,10 @@ case $1 in
   bench)
     make server
     "$python" bench/run.py --build-only --profile dev --suite all
-    passed "only the build"
     ;;
   portable)
     setup native portable
     scripts/portable.sh "$venv"
-    passed "a type check for macOS, and tests of its fallback on Linux"
     scripts/tools.sh musl
     make python
     suite portable -n 0
@@ -212,7 +201,6 @@ case $1 in
     make python
     "$python" tests/python/security/hostile.py --seconds "$((60 * ${MINUTES:-1}))" \
       --connections "${CONNECTIONS:-1000}"
-    passed "${CONNECTIONS:-1000} connections for ${MINUTES:-1} min"
     ;;
   orchestrator)
     make python

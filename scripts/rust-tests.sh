@@ -21,10 +21,6 @@ selection=()
 if [ "$profile" = variants ]; then
   profile=test selection=(--ignore-default-filter --filterset 'not default()')
 fi
-# nextest ignores CARGO_TARGET_DIR for its reports.
-report=target/nextest/$profile/junit.xml
-rm -f "$report"
-[ -z "${TEST_REPORTS:-}" ] || trap 'cp "$report" "$TEST_REPORTS/nextest.xml"' EXIT
 # Many tests wait more than they compute, so two of them share each core.
 cargo nextest run --cargo-quiet --profile "$profile" "${build[@]/#--profile/--cargo-profile}" \
   -j "$((2 * $(nproc)))" "${selection[@]}" "$@"

@@ -5,16 +5,7 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 logs=$(realpath -m "${CARGO_TARGET_DIR:-target}/test-all")
-
-for path in ${TESTS:-}; do
-  if [ ! -e "$path" ]; then
-    echo "cannot run TESTS=$path: results are recorded per file; name files or directories" >&2
-    exit 64
-  fi
-done
-
-# Prints the revision that the source tree equals. Fails if there is none.
-clean_revision() { [ -z "$(git status --porcelain)" ] && git rev-parse --short=8 HEAD; }
+mkdir -p "$logs"
 
 export SEED=${SEED:-$((RANDOM << 15 | RANDOM))}
 summary=()
@@ -22,23 +13,12 @@ status=0
 for part in "$@"; do
   echo "==== $part, SEED=$SEED"
   start=$SECONDS
-  revision=$(clean_revision)
-  rm -rf "${logs:?}/$part"
-  mkdir -p "$logs/$part"
-  if TEST_REPORTS=$logs/$part scripts/part.sh "$part" 2>&1 | tee "$logs/$part.log"; then
+  if scripts/part.sh "$part" 2>&1 | tee "$logs/$part.log"; then
     result=passed
   else
     result=FAILED status=1
     grep -q '^REPLAY' "$logs/$part.log" ||
       echo "REPLAY make test-all PARTS=$part SEED=$SEED" >>"$logs/$part.log"
-  fi
-  # A failing fuzzer or property test saves its input in the source tree.
-  [ $result = FAILED ] || [ "$revision" = "$(clean_revision)" ] || revision=
-  if [ -n "$revision" ]; then
-    python3 scripts/evidence/results.py "$logs" "$part" "$revision" $result || status=1
-  else
-    echo "SKIPPED the record for the evidence page: the source was not one unchanged commit" \
-      >>"$logs/$part.log"
   fi
   summary+=("$(printf '%-14s %s  %4d s' "$part" $result $((SECONDS - start)))")
 done

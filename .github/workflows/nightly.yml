@@ -58,9 +58,3 @@ jobs:
         env:
           RUNS: ${{ matrix.runs }}
         run: printf %s "$RUNS" | xargs -L 1 make test-all
-      # `make evidence` reads these files.
-      - if: always()
-        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
-        with:
-          name: results-${{ matrix.build }}
-          path: target/test-all/*.csv

@@ -1,7 +1,6 @@
 #!/bin/bash
 # Builds and checks a release of the current revision. Each step is a part of `make test-all` on
 # fixed seeds. The run stops at a step that fails, and the next run of that revision resumes there.
-# Usage: run.sh PYTHON
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # The first three are those of .ci/run.
@@ -14,14 +13,16 @@ fail() {
 
 # The caller's variables would select other tests or seeds. Make also passes them in MAKEFLAGS.
 unset MAKEFLAGS MFLAGS MINUTES PROFILE SIMULATORS TESTS PYTEST_ADDOPTS TENURE_SEEDS TENURE_SECONDS
-export SEED=1 IS_RELEASE=1 CARGO_INCREMENTAL=0
+export SEED=1 CARGO_INCREMENTAL=0
 
 [ -z "$(git status --porcelain)" ] ||
   fail "cannot release a tree with uncommitted changes; commit or stash them"
 [ "$(id -u)" = 0 ] || fail "cannot run the fault tests or install the packages; run as root"
 command -v micromamba >/dev/null || fail "cannot install the compilers; install micromamba"
+if grep '^[^#]' tests/evidence/open-failures.txt >&2; then
+  fail "cannot release with these open failures of tests/evidence/open-failures.txt; fix them"
+fi
 revision=$(git rev-parse HEAD)
-"$1" scripts/evidence/page.py --check-failures
 
 # Holds the revision, and a file with the duration in seconds of each step that has passed on it.
 finished=${CARGO_TARGET_DIR:-target}/release-steps

@@ -70,4 +70,4 @@ run fuzz 1 300
 build gated_db "$root/tests/cpp/gated_db.cpp" -lrocksdb
 mkdir "$out/databases"
 options=ignore_interceptors_accesses=1 run gated_db "$out/databases"
-echo "RESULT passed tsan: the C and C++ programs"
+echo "tsan: passed"

@@ -29,12 +29,14 @@ def test_every_suite_is_run() -> None:
     assert {name for names in selected for name in names.split(",")} == SUITES.keys()
 
 
-def test_every_part_is_listed_and_runs_nightly() -> None:
+def defined_parts() -> set[str]:
     cases = re.findall(r"^  ([a-z |-]+)\)", (ROOT / "scripts/part.sh").read_text(), re.MULTILINE)
-    parts = {part for case in cases for part in case.split(" | ")}
+    return {part for case in cases for part in case.split(" | ")}
+
+
+def test_every_part_is_listed_and_runs_nightly() -> None:
     # Only a release runs this part.
-    parts.remove("release-check")
-    assert set(GUARANTEES["nightly"]) == parts
+    parts = defined_parts() - {"release-check"}
     makefile = (ROOT / "Makefile").read_text().replace("\\\n", "")
     assert set(" ".join(re.findall(r"PARTS [?:]= (.*)", makefile)).split()) == parts
     workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
@@ -56,13 +58,20 @@ def test_release_starts_with_the_steps_of_ci() -> None:
         r"^make (?:test-all PARTS=)?(\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE
     )
     assert steps[: len(ci)] == ci
-    assert steps == GUARANTEES["release"]
 
 
 def test_tag_waits_for_nothing_but_the_release_run() -> None:
     text = (ROOT / ".github/workflows/release.yml").read_text()
     assert re.findall(r"run: (make .*)", text) == ["make release"]
     assert not any("uses" in job for job in yaml.safe_load(text)["jobs"].values())
+
+
+def test_evidence_names_parts_and_test_files_that_exist() -> None:
+    rows = [row for feature in GUARANTEES["feature"] for row in feature["row"]]
+    assert {part for row in rows for part in row["parts"]} <= defined_parts()
+    files = {check for row in rows for check in row["checks"] if re.search(r"/|\.py", check)}
+    assert files
+    assert [name for name in files if not any((ROOT / "tests/python").rglob(name))] == []
 
 
 def simulators_of(guarantee: str) -> set[str]:

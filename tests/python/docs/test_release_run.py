@@ -5,12 +5,14 @@ from __future__ import annotations
 import dataclasses
 import os
 import re
+import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from repository import Project
+
+from native import run
+from paths import ROOT
 
 pytestmark = pytest.mark.suite("variants")
 
@@ -19,8 +21,33 @@ PART = """
 echo "started $1: $SEED${MINUTES:-}${TESTS:-}${MAKEFLAGS:-}"
 if [ "$1" = "$AT" ]; then eval "$ACTION" || exit; fi
 if [ "$1" = release-check ]; then mkdir -p dist; echo tested >dist/SHA256SUMS; fi
-echo "RESULT passed members: 9 seeds from $SEED"
 """
+OPEN_FAILURES = "tests/evidence/open-failures.txt"
+
+
+class Project:
+    """A repository with the real scripts, in which each part is a command."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        scripts = ("Makefile", "scripts/test-all.sh", "scripts/release/run.sh")
+        for name in (".gitignore", *scripts):
+            shutil.copymode(ROOT / name, self.write(name, (ROOT / name).read_text()))
+        self.write("scripts/part.sh", '#!/bin/sh\neval "$COMMAND"\n').chmod(0o755)
+        self.write("scripts/setup.sh", "#!/bin/sh\n").chmod(0o755)
+        self.write(OPEN_FAILURES, "# There are none.\n\n")
+        run(["git", "init", "-q"], cwd=root)
+
+    def write(self, name: str, text: str) -> Path:
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        return path
+
+    def commit(self) -> None:
+        run(["git", "add", "."], cwd=self.root)
+        identity = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+        run(["git", *identity, "commit", "--allow-empty", "-qm", "test"], cwd=self.root)
 
 
 @dataclasses.dataclass
@@ -45,7 +72,7 @@ def release(project: Project, *variables: str, at: str = "", action: str = "fals
     """Runs ``make release``, in which the step ``at`` runs ``action``."""
     path = f"{project.root}/bin:{os.environ['PATH']}"
     result = subprocess.run(
-        ["make", "release", f"PY={sys.executable}", *variables],
+        ["make", "release", *variables],
         cwd=project.root,
         env={"PATH": path, "COMMAND": PART, "AT": at, "ACTION": action},
         stdout=subprocess.PIPE,
@@ -58,7 +85,6 @@ def release(project: Project, *variables: str, at: str = "", action: str = "fals
 
 
 def test_run_stops_at_a_failing_step_and_resumes_there(project):
-    revision = project.commit()
     failed = release(project, at="sim")
     assert (failed.has_passed, failed.steps) == (False, STEPS[:4])
     assert re.search(r"release: sim +FAILED +0 min", failed.output)
@@ -67,9 +93,6 @@ def test_run_stops_at_a_failing_step_and_resumes_there(project):
     summary = resumed.output.partition("==== make release")[2]
     assert re.findall(r"release: (\S+) +passed +\d+ min \d+ s", summary) == STEPS
     assert release(project).steps == []
-    page = project.page()
-    assert f"`make release` passed on `{revision}`." in page
-    assert "There are none." in page
 
 
 @pytest.mark.parametrize("failing_step", ["sim", ""], ids=["after_a_failure", "after_a_pass"])
@@ -77,9 +100,6 @@ def test_another_revision_starts_over(project, failing_step):
     release(project, at=failing_step)
     project.commit()
     assert release(project, at="variants").steps == STEPS[:3]
-    page = project.page()
-    assert "**has not finished**" in page
-    assert "| `redis` |  |  | **not run** |" in page
 
 
 def test_uncommitted_changes_are_rejected(project):
@@ -106,26 +126,10 @@ def test_variables_change_neither_the_seeds_nor_the_tests(project):
     assert re.findall(r"^started \S+: (.*)", output, re.MULTILINE) == ["1"] * len(STEPS)
 
 
-@pytest.mark.parametrize("is_on_the_page", [False, True])
-@pytest.mark.parametrize(("seeds", "is_known_limit"), [("50..51", False), ("70..71", True)])
-def test_open_failure_blocks_unless_it_is_a_known_limit(
-    project, seeds, is_known_limit, is_on_the_page
-):
-    project.run_part("sim", f"echo 'RESULT failed members: 99 seeds; failed: {seeds}'; false")
-    if is_on_the_page:
-        project.page()
-        project.commit()
-    result = release(project)
-    assert result.has_passed == is_known_limit
-    assert (f'"sim members {seeds}"' in result.output) != is_known_limit
-
-
-def test_page_keeps_the_nightly_result_beside_that_of_the_release(project):
-    nightly = project.commit()
-    project.run_part("sim", "echo RESULT passed members: 5,000 seeds from 7")
-    released = project.commit()
-    release(project)
-    page = project.page()
-    assert f"| `sim` | `SEED=7` | `{nightly}` | passed |" in page
-    assert f"| `sim` | `SEED=1` | `{released}` | passed |" in page
-    assert "| 5,006 seeds |" in page
+def test_open_failure_blocks_the_release(project):
+    replay = "make test-all PARTS=sim SEED=50"
+    project.write(OPEN_FAILURES, f"# A comment.\n{replay}\n")
+    project.commit()
+    blocked = release(project)
+    assert (blocked.has_passed, blocked.steps) == (False, [])
+    assert replay in blocked.output
