@@ -216,7 +216,7 @@ int32_t tenure_session_try_acquire(tenure_session session,
 
 /**
  * Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing the
- * session's handle does not. Neither does an outage of the cluster; see docs/reference/locks.md.
+ * session's handle does not. Neither does an outage of the cluster; see docs/guides/locks.md.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.

@@ -280,8 +280,7 @@ typedef void (*tenure_event_fn)(void *user, const struct tenure_event *event);
  * never NULL, and is valid until the callback returns.
  *
  * If a callback calls a blocking, close or dispatch function, that function returns
- * #TENURE_ERR_WOULD_DEADLOCK. A callback must not call longjmp or exit its thread. Exceptions are
- * caught and logged.
+ * #TENURE_ERR_WOULD_DEADLOCK. A callback must not throw, call longjmp or exit its thread.
  */
 typedef void (*tenure_done_fn)(void *user, int32_t status, uint64_t token, const tenure_error *err);
 
@@ -394,7 +393,7 @@ int32_t tenure_node_drain(struct tenure_node node, uint64_t timeout_ms, tenure_e
  * @return #TENURE_ERR_TIMEOUT if the node is closed but the sessions did not close in time, if a
  *   write or a task handler remains, or if the last writes of an `async` primary may be lost (see
  *   tenure_replica_close()). Otherwise #TENURE_OK or a common error. A lock that is still held is
- *   no error, and is not released; see docs/reference/locks.md.
+ *   no error, and is not released; see docs/guides/locks.md.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_close(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);

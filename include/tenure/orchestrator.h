@@ -666,13 +666,13 @@ typedef struct tenure_task {
 
 /**
  * Runs a task. Returns #TENURE_OK if the task succeeded. A deferred handler returns #TENURE_OK
- * once the task has started. Any other return value, even #TENURE_ERR_AGAIN, or an exception fails
- * the task and ends its handle. `err->message` may give the reason.
+ * once the task has started. Any other return value, even #TENURE_ERR_AGAIN, fails the task and
+ * ends its handle. `err->message` may give the reason.
  *
  * By default, a handler runs on its own thread and may block. `task` is then valid until the
  * handler returns. A deferred handler (TENURE_TASK_DEFERRED) runs on the orchestrator's thread and
- * must not block. `task` is then valid until the host frees the handle. A handler must not call
- * longjmp or exit its thread.
+ * must not block. `task` is then valid until the host frees the handle. A handler must not throw,
+ * call longjmp or exit its thread.
  */
 typedef int32_t (*tenure_task_fn)(void *user, struct tenure_task task, tenure_error *err);
 

@@ -16,9 +16,9 @@
  * postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
  * runs once per cluster.
  *
- * The callback runs concurrently on library threads. If the callback throws an exception or takes
- * more than 5 s, the run is postponed. The callback must not call longjmp, exit its thread or
- * close the orchestrator. Its arguments are valid until it returns.
+ * The callback runs concurrently on library threads. If it takes more than 5 s, the run is
+ * postponed. The callback must not throw, call longjmp, exit its thread or close
+ * the orchestrator. Its arguments are valid until it returns.
  */
 typedef int32_t (*tenure_precondition_fn)(void *user,
                                           tenure_bytes schedule,
@@ -40,8 +40,8 @@ typedef int32_t (*tenure_target_fn)(void *targets,
  * `targets` as its first argument. Returns #TENURE_OK, or any other status if the targets are
  * unknown, in which case `err->message` may give the reason.
  *
- * The callback runs on a library thread, and an exception counts as a failure. It must not call
- * longjmp, exit its thread or close the orchestrator.
+ * The callback runs on a library thread. It must not throw, call longjmp, exit its thread or close
+ * the orchestrator.
  */
 typedef int32_t (*tenure_topology_fn)(void *user,
                                       tenure_bytes schedule,

@@ -71,7 +71,7 @@ typedef struct tenure_gate_ref tenure_gate_ref;
  * callback runs inside the call that finishes the write, inside the call that records a replica's
  * confirmation, or on a library thread. With `delivery = fd`, it runs in tenure_node_dispatch(),
  * tenure_node_close() or the function that frees the replica or the shards, instead of on a
- * library thread. It must not block, call longjmp or exit its thread.
+ * library thread. It must not block, throw, call longjmp or exit its thread.
  *
  * Verdicts arrive in no particular order, even if they look ordered while all replicas keep up. A
  * server that pipelines requests must itself send its replies in order.

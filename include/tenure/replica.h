@@ -80,7 +80,7 @@ enum tenure_replication_mode
   TENURE_REPLICATION_MODE_SYNC = 1,
   /**
    * A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
-   * latest writes; docs/reference/elections.md has the bound and its exceptions.
+   * latest writes; docs/concepts/guarantees.md has the bound and its exceptions.
    */
   TENURE_REPLICATION_MODE_ASYNC = 2,
 };
@@ -225,13 +225,13 @@ typedef int32_t (*tenure_promote_fn)(void *user,
  * library lock held. There is one exception: tenure_shards_read_index_respond() calls `position`
  * on its caller's thread, with that thread's signal mask and stack. For one group, `follow` and
  * `promote` never overlap. `position` may run concurrently with any callback. Callbacks may call
- * the library, but must not close the node, call longjmp or exit their thread. Arguments are valid
- * until the callback returns.
+ * the library, but must not close the node, throw, call longjmp or exit their thread. Arguments
+ * are valid until the callback returns.
  *
  * A callback returns #TENURE_OK, or #TENURE_ERR_AGAIN to be called again within milliseconds. Any
  * other status is a failure, which is logged and shown in the group's status with `err->message`.
- * A callback also fails if it throws an exception, or has not succeeded within
- * `callback_timeout_ms`. Callbacks must be idempotent, because they are retried.
+ * A callback also fails if it has not succeeded within `callback_timeout_ms`. Callbacks must be
+ * idempotent, because they are retried.
  */
 typedef struct tenure_replica_host {
   /**

@@ -129,11 +129,11 @@ pub struct tenure_catalog_batch {
 }
 
 /// Applies a batch. Returns #TENURE_OK once the effects and the position have been persisted in one
-/// atomic write. After any other status or an exception, the batch is retried with a backoff from
-/// 0.1 s to 10 s, and operators see `err->message`.
+/// atomic write. After any other status, the batch is retried with a backoff from 0.1 s to 10 s,
+/// and operators see `err->message`.
 ///
 /// Calls are serialized on a library thread. Blocking functions return #TENURE_ERR_WOULD_DEADLOCK
-/// there. The callback must not call longjmp or exit its thread.
+/// there. The callback must not throw, call longjmp or exit its thread.
 pub type tenure_catalog_apply_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -143,8 +143,7 @@ pub type tenure_catalog_apply_fn = Option<
 >;
 
 /// Validates a change before it is committed. Any status except #TENURE_OK rejects the change, and
-/// is returned to the committer with `err->message`. An exception counts as
-/// #TENURE_ERR_SERVICE_FAILED.
+/// is returned to the committer with `err->message`.
 ///
 /// Each change, including a change made by a DDL statement, is validated by one host. Normally that
 /// host is in the process that starts the change or receives the change from a client. If that
@@ -154,8 +153,8 @@ pub type tenure_catalog_apply_fn = Option<
 ///
 /// For changes committed through this catalog handle, the callback runs on the committing thread.
 /// For other changes, it runs on up to 16 library threads concurrently, possibly twice per change.
-/// Blocking functions return #TENURE_ERR_WOULD_DEADLOCK there. The callback must not call longjmp
-/// or exit its thread.
+/// Blocking functions return #TENURE_ERR_WOULD_DEADLOCK there. The callback must not throw, call
+/// longjmp or exit its thread.
 pub type tenure_catalog_check_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,

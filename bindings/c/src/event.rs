@@ -24,8 +24,7 @@ use crate::{foreign, inject};
 /// never NULL, and is valid until the callback returns.
 ///
 /// If a callback calls a blocking, close or dispatch function, that function returns
-/// #TENURE_ERR_WOULD_DEADLOCK. A callback must not call longjmp or exit its thread. Exceptions are
-/// caught and logged.
+/// #TENURE_ERR_WOULD_DEADLOCK. A callback must not throw, call longjmp or exit its thread.
 pub type tenure_done_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,

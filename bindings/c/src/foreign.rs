@@ -6,6 +6,9 @@
 //! *personality routine*: the function that tells the unwinder whether a frame handles an exception
 //! (Itanium C++ ABI, "Exception Handling", level I). Forced unwinding, caused by thread
 //! cancellation or exit, must not be stopped, so the frame does not catch it.
+//!
+//! This fails if the host unwinds with its own static copy of libgcc, so the headers still forbid a
+//! callback to throw.
 
 use std::ffi::{CStr, c_void};
 

@@ -58,14 +58,14 @@ pub struct tenure_lock_holder {
 /// run concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key.
 /// The exception is a call that exceeds its timeout. The library stops waiting for such a call, so
 /// the call may overlap the next call for the key. If that late call acquires the lock after all,
-/// the library releases the lock. Callbacks must not call longjmp, exit their thread or close the
-/// node. `key` and `err` are valid until the callback returns.
+/// the library releases the lock. Callbacks must not throw, call longjmp, exit their thread or
+/// close the node. `key` and `err` are valid until the callback returns.
 ///
 /// Each callback returns #TENURE_OK or a status listed in its description below. If the outcome is
 /// unknown, it returns #TENURE_ERR_UNAVAILABLE, and the library retries. Any other Tenure status is
-/// returned by the API call that caused the callback. An exception, or a return value that is not a
-/// Tenure status, counts as #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in
-/// `err->message`, which is initially empty; the other fields of `err` are ignored.
+/// returned by the API call that caused the callback. A return value that is not a Tenure status
+/// counts as #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which
+/// is initially empty; the other fields of `err` are ignored.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_lock_service {

@@ -334,7 +334,7 @@ fn drain(_: &Node, _: Duration) -> Result<()> {
 /// @return #TENURE_ERR_TIMEOUT if the node is closed but the sessions did not close in time, if a
 ///   write or a task handler remains, or if the last writes of an `async` primary may be lost (see
 ///   tenure_replica_close()). Otherwise #TENURE_OK or a common error. A lock that is still held is
-///   no error, and is not released; see docs/reference/locks.md.
+///   no error, and is not released; see docs/guides/locks.md.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_close(

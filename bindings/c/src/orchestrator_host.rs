@@ -31,9 +31,9 @@ struct TargetCollector {
 /// postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
 /// runs once per cluster.
 ///
-/// The callback runs concurrently on library threads. If the callback throws an exception or takes
-/// more than 5 s, the run is postponed. The callback must not call longjmp, exit its thread or
-/// close the orchestrator. Its arguments are valid until it returns.
+/// The callback runs concurrently on library threads. If it takes more than 5 s, the run is
+/// postponed. The callback must not throw, call longjmp, exit its thread or close
+/// the orchestrator. Its arguments are valid until it returns.
 pub type tenure_precondition_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -59,8 +59,8 @@ pub type tenure_target_fn = Option<
 /// `targets` as its first argument. Returns #TENURE_OK, or any other status if the targets are
 /// unknown, in which case `err->message` may give the reason.
 ///
-/// The callback runs on a library thread, and an exception counts as a failure. It must not call
-/// longjmp, exit its thread or close the orchestrator.
+/// The callback runs on a library thread. It must not throw, call longjmp, exit its thread or close
+/// the orchestrator.
 pub type tenure_topology_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
