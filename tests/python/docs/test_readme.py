@@ -1,47 +1,38 @@
-"""The README's program runs with the README's commands, and other pages agree with the README."""
+"""The first programs of the README and the tutorial run, and the README's figures are current."""
 
 from __future__ import annotations
 
 import re
-import sys
-
-import pytest
 
 import native
 from docpages import example_blocks
-from paths import ROOT, TARGET
+from paths import ROOT
 
 BLOCKS = example_blocks("four-calls")
 README = {block.language: block.text for block in BLOCKS if block.location.startswith("README")}
-(PYTHON,) = (block.text for block in BLOCKS if block.language == "python")
+TUTORIAL = {block.language: block.text for block in BLOCKS if "tutorial.md" in block.location}
 # The rows of the performance page that the README's tables repeat.
 REDIS_SOURCES = [
     "primary dies",
     "primary's machine is lost",
-    "planned switchover",
     "power failure of everything, AOF",
 ]
 LOCK_SOURCES = ["1 on 1, blocking", "64 on 64, blocking", "leader killed", "leader frozen"]
 
 
-@pytest.mark.usefixtures("prefix")
-def test_both_programs_print_the_documented_output(tmp_path):
-    (tmp_path / "target").symlink_to(TARGET)
+def test_cpp_program_builds_with_the_documented_commands(prefix, tmp_path):
+    (tmp_path / ".local").symlink_to(prefix)
     # A busy machine may stall a gate for longer than its refresh window.
-    for name, text, setting in [
-        ("first.cpp", README["cpp"], '{{"gate.refresh_window_ms", "10000"}}'),
-        ("first.py", PYTHON, "refresh_window=10"),
-    ]:
-        (tmp_path / name).write_text(text.replace('gate("writes")', f'gate("writes", {setting})'))
-    for command in (["bash", "-ec", README["sh"]], [sys.executable, "first.py"]):
-        result = native.run(command, cwd=tmp_path)
-        assert (result.stdout, result.stderr) == (README["text"], "")
+    gate = 'gate("writes", {{"gate.refresh_window_ms", "10000"}})'
+    (tmp_path / "first.cpp").write_text(README["cpp"].replace('gate("writes")', gate))
+    result = native.run(["env", f"HOME={tmp_path}", "bash", "-ec", README["sh"]], cwd=tmp_path)
+    assert (result.stdout, result.stderr) == ("token 1\nacknowledged\n", "")
 
 
-def test_index_and_tutorial_show_the_program_and_the_output_of_the_readme():
-    pages = {block.location.partition(":")[0] for block in BLOCKS}
-    assert pages == {"README.md", "docs/index.md", "docs/getting-started/tutorial.md"}
-    assert {block.text for block in BLOCKS} == {*README.values(), PYTHON}
+def test_python_program_prints_the_documented_output(program):
+    gate = 'gate("writes", refresh_window=10)'
+    result = program(TUTORIAL["python"].replace('gate("writes")', gate))
+    assert (result.stdout, result.stderr) == (TUTORIAL["text"], "")
 
 
 def tables(page):
@@ -59,4 +50,7 @@ def test_tables_have_the_figures_of_the_performance_page():
     expected = [[module, sentinel] for sentinel, _, module in downtimes]
     assert list(readme["Downtime of Redis"].values()) == expected
     locks = page["lock pairs per second"] | page["time to the next grant, ms"]
-    assert list(readme["Locks on three servers"].values()) == [locks[row] for row in LOCK_SOURCES]
+    expected = [locks[row][:3] for row in LOCK_SOURCES]
+    assert list(readme["Locks on three servers"].values()) == expected
+    (write,) = page["measurement"]["guarded write"]
+    assert f"a gated write costs {write}." in (ROOT / "README.md").read_text()
