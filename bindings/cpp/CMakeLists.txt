@@ -29,7 +29,7 @@ else()
     message(FATAL_ERROR
       "Cannot find cargo, which builds Tenure from source. Install Rust 1.90 or later "
       "(https://rustup.rs), or pass -DCARGO=/path/to/cargo. To build without Rust, give "
-      "FetchContent the URL of a release tarball: see ${CMAKE_CURRENT_SOURCE_DIR}/README.md.")
+      "FetchContent the URL of a release tarball: see ${_root}/docs/getting-started/install.md.")
   endif()
   include("${CMAKE_CURRENT_SOURCE_DIR}/target.cmake")
   set(_target "${CMAKE_CURRENT_BINARY_DIR}/cargo")

@@ -1,4 +1,4 @@
-// A server whose jobs hold a lock with ThemisDB's interface. See docs/guides/themisdb.md.
+// A server whose jobs hold a lock with ThemisDB's interface. See docs/guides/plug-ins.md.
 #include <tenure.hpp>
 
 #include <csignal>

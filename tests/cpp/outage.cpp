@@ -1,4 +1,4 @@
-// The outage table of docs/reference/locks.md in C, in C++ and through ThemisDB's interface. Prints
+// The outage table of docs/guides/locks.md in C, in C++ and through ThemisDB's interface. Prints
 // a line and waits for one whenever test_outages.py has to change the cluster.
 //
 // Usage: outage ADDRESS

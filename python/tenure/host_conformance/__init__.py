@@ -10,7 +10,7 @@ with ``python -m tenure.host_conformance adapter.py``, or from pytest::
     def test_conformance(check, tmp_path):
         run(adapter, check, tmp_path)
 
-See ``docs/guides/conformance.md`` for a guide.
+"Test your host" in ``docs/guides/replica-groups.md`` is the guide.
 """
 
 from tenure.host_conformance._adapter import Adapter, Server

@@ -5,7 +5,7 @@
 //! can be developed on macOS. Where POSIX has no equivalent, `portable.rs` reports the facility as
 //! unavailable, and the caller behaves as on a Linux kernel that lacks the facility. The `portable`
 //! feature selects `portable.rs` on Linux, so that the tests can exercise it.
-//! `docs/reference/platforms.md` lists the differences that users can observe.
+//! `docs/getting-started/install.md` lists the differences that users can observe.
 
 #![allow(unsafe_code)]
 

@@ -302,7 +302,7 @@ impl Session {
 
     /// Acquires the lock and returns its fencing token, waiting in the queue for up to `timeout`
     /// (`None` waits indefinitely). The wait continues through an outage of the cluster; see
-    /// `docs/reference/locks.md`.
+    /// `docs/guides/locks.md`.
     ///
     /// # Errors
     /// [`Status::Timeout`] if the lock is still busy at the timeout, and [`Status::Unavailable`] if

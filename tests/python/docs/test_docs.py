@@ -263,7 +263,7 @@ def test_distributed_lock_serves_as_a_backend(prefix, tmp_path):
 @pytest.mark.suite("slow")
 def test_replica_guide_python_host_acknowledges_writes_once_promoted(service):
     guide, epochs = {}, []
-    exec("".join(examples("replica-host-python")).replace("127.0.0.1:7000", service.address), guide)
+    exec("".join(examples("replica-host-python")).replace("127.0.0.1:7001", service.address), guide)
 
     def append(_record, epoch):
         epochs.append(epoch)
@@ -327,15 +327,16 @@ def test_conformance_guide_adapter_passes_a_check(tmp_path):
     native.run([sys.executable, "-m", "pytest", check], 4 * LIMIT, cwd=tmp_path)
 
 
-@pytest.mark.parametrize(
-    "guide", ["catalog", "cron", "leader-election", "locks", "themisdb", "web-applications"]
-)
+@pytest.mark.parametrize("guide", ["catalog", "cron", "locks", "plug-ins", "web-applications"])
 def test_guide_for_several_processes_opens_no_private_node(guide):
     """Two copies of such a program would each get every lock."""
     blocks = [block for block in BLOCKS if block.location.startswith(f"docs/guides/{guide}.md")]
     assert blocks
     opens_a_node = re.compile(r"\bNode(::open)?\(|tenure_node_open\(")
-    private = [b.location for b in blocks if opens_a_node.search(b.text) and "peers" not in b.text]
+    shares = re.compile("peers|lock_service")
+    private = [
+        b.location for b in blocks if opens_a_node.search(b.text) and not shares.search(b.text)
+    ]
     assert private == []
 
 

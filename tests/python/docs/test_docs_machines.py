@@ -67,7 +67,7 @@ def test_guides_work_between_machines(machines):
     assert re.search(r"report for .+ on db\d", "".join(output)), output
 
     check_one_at_a_time(machines, first_program("docs/guides/locks.md"))
-    check_one_at_a_time(machines, first_program("docs/guides/leader-election.md"))
+    check_one_at_a_time(machines, next(b.text for b in BLOCKS if ").run(work)" in b.text))
     check_crontab(machines)
     check_worker(machines)
 

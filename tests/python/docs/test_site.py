@@ -35,7 +35,7 @@ def browser(tmp_path_factory):
 @pytest.mark.parametrize(
     ("query", "page"),
     [
-        ("leader election", "guides/leader-election.html"),
+        ("leader election", "guides/locks.html"),
         ("split brain", "concepts/index.html#split-brain"),
         ("fencing token", "concepts/index.html#fencing-token"),
         ("quorum", "concepts/index.html#quorum"),

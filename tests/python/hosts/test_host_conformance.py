@@ -24,7 +24,6 @@ from waiting import LIMIT
 
 EXAMPLES = ROOT / "examples/replica"
 FAULTY_STORES = Path(__file__).with_name("faulty_stores.py")
-REFERENCE = ROOT / "docs/reference/host-conformance.md"
 with mock.patch.object(sys, "path", [str(EXAMPLES), *sys.path]):
     STORES = runpy.run_path(str(EXAMPLES / "conformance.py"))
     FAULTY = runpy.run_path(str(FAULTY_STORES))
@@ -359,14 +358,3 @@ def test_optional_checks_need_the_adapter_to_support_them():
 def test_every_check_and_every_mistake_has_a_faulty_host():
     assert {mistake for _, _, mistake in FAULTS} == set(Mistake)
     assert {check.name for _, check, _ in FAULTS} == {c.name for c in checks(Faulty("LocalCopy"))}
-
-
-def test_reference_lists_every_check():
-    listed = re.findall(r"^\| `([a-z_]+)` \|", REFERENCE.read_text(), re.M)
-    assert sorted(listed) == sorted({check.name for _, check, _ in FAULTS})
-
-
-def test_reference_lists_the_obligations_that_faulty_hosts_break():
-    rows = re.findall(r"\| ([`a-z_, ]+) \| `([A-Z_]+)` \|$", REFERENCE.read_text(), re.M)
-    listed = {(name, mistake) for names, mistake in rows for name in re.findall(r"\w+", names)}
-    assert listed == {(check.name, mistake.name) for _, check, mistake in FAULTS}

@@ -1,4 +1,4 @@
-"""The outage table of docs/reference/locks.md, with default settings.
+"""The outage table of docs/guides/locks.md, with default settings.
 
 Only lower bounds on time are checked here. The deployment simulator checks the upper bounds.
 """
