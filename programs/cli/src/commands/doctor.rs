@@ -20,10 +20,14 @@ use crate::signals;
 /// close the gate.
 const GATE_TTL_MS: u64 = 10_000;
 
+const DETAILS: &str = "\
+Tests a lock and a gate, and reports whether Tenure would notice that this machine was cloned or \
+restored with its memory. With --connect, also measures the cluster's lock latency.
+
+Exit status 1: a check failed. Inactive detection of clones is not a failure.";
+
 #[derive(clap::Args)]
-#[command(
-    after_help = "With --connect, also measures lock latency. Exit status 1: a check failed."
-)]
+#[command(after_help = DETAILS)]
 pub struct Args {
     /// Also measure fsync latency on the file system of DIR
     #[arg(long, value_name = "DIR")]
