@@ -14,6 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from commands import render_help
 from links import broken_links
 from pages import DOCS, ROOT, DeadLinkError, stage_pages
 
@@ -56,6 +57,8 @@ def run_doxygen(output: Path) -> None:
 def build(project: Path, worker_shim: Path) -> Path:
     """Builds the site in the empty directory ``project``, and returns the site's directory."""
     stage_pages(project / "docs")
+    with (project / "docs/reference/command.md").open("a") as page:
+        page.write(render_help())
     stage_python(project / "python/tenure")
     run_doxygen(project / "docs/reference/doxygen")
     shutil.copy(worker_shim, project / "docs/iframe-worker.js")

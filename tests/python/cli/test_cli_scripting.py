@@ -16,7 +16,6 @@ import pytest
 
 import tenure
 from cluster import Cluster, free_address
-from paths import ROOT
 from shell import (
     COMMAND,
     LONG_TIMEOUTS,
@@ -29,8 +28,6 @@ from shell import (
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("variants")
-
-PAGE = ROOT / "docs/reference/command.md"
 
 
 @pytest.fixture(scope="module")
@@ -139,14 +136,10 @@ def test_ctrl_c_reaches_the_program_once(cluster, at):
 
 
 def test_lock_lets_every_host_run_a_short_job(cluster):
-    """As in docs/reference/command.md: a lock alone does not deduplicate a short job."""
-    (line,) = re.findall(r"^tenure (lock .* -n .*) -- \S+$", PAGE.read_text(), re.MULTILINE)
-    line = re.sub(
-        r"--connect \S+", " ".join(["--connect", cluster.addresses[0], *LONG_TIMEOUTS]), line
-    )
+    """As ``--help`` says, a lock alone does not deduplicate a short job."""
+    line = ["lock", "--connect", cluster.addresses[0], *LONG_TIMEOUTS, "-n", "backup"]
     tokens = [
-        tenure_command(*line.split(), "--", "sh", "-c", "echo $TENURE_LOCK_TOKEN").stdout
-        for _ in range(3)
+        tenure_command(*line, "--", "sh", "-c", "echo $TENURE_LOCK_TOKEN").stdout for _ in range(3)
     ]
     assert sorted(set(map(int, tokens))) == list(map(int, tokens))
 
