@@ -37,7 +37,7 @@ def main() -> int:
     echo()
     echo(
         "Redis replicates asynchronously, so any failover can lose writes that were not confirmed "
-        "with WAIT. docs/reference/redis.md lists the limits."
+        "with WAIT. docs/operations/redis.md lists the limits."
     )
     return conclude(checks.failed == 0)
 

@@ -1,5 +1,5 @@
 //! The part of `tenure node` that tells Redis Sentinel clients where the servers of each replica
-//! group are. `docs/reference/sentinel.md` describes its behavior.
+//! group are. `docs/operations/redis.md` describes its behavior.
 //!
 //! One thread follows the cluster, and another serves all connections from the last topology that
 //! was read. No reply therefore waits for the cluster or for a disk, and no client causes work on

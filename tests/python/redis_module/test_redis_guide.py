@@ -27,8 +27,7 @@ library=/usr/lib/$(uname -m)-linux-gnu
 install -s /build/debug/tenure /usr/bin
 cp -a /build/prefix/debug/lib/libtenure.so* $library
 install -D -t $library/tenure /build/{MODULE.relative_to(TARGET)}
-mkdir -p /usr/share/doc/tenure/examples
-cp -r /deploy/{{tenure@.service,redis}} /usr/share/doc/tenure/examples
+cp -r /deploy/{{tenure@.service,redis/*}} /usr/lib/systemd/system
 cd /root
 scp() {{ local to=${{@: -1}}; mkdir -p /shared/${{to%:}}; cp "${{@:1:$#-1}}" /shared/${{to%:}}; }}
 """

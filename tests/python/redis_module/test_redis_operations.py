@@ -233,7 +233,7 @@ def test_primary_whose_final_snapshot_fails_stays_as_a_replica(start_group):
 
 @pytest.mark.parametrize("options", [SNAPSHOTS, APPEND_ONLY], ids=["snapshot", "append-only"])
 def test_backup_is_restored(start_group, tmp_path, options):
-    """Follows "Restore a backup" in docs/reference/redis.md."""
+    """Follows "Restore a backup" in docs/operations/redis.md."""
     group = start_group(*options)
     host, port = group.address(group.write("SET", "k", "saved")).split(":")
     backup = ["redis-cli", "-h", host, "-p", port, "--rdb", tmp_path / "backup.rdb"]

@@ -57,7 +57,6 @@ BLOCKS = [
     for path in [
         ROOT / "README.md",
         ROOT / "examples/kvgate/kvrocks.md",
-        ROOT / "integrations/redis/README.md",
         *sorted((ROOT / "docs").rglob("*.md")),
     ]
     for block in parse(str(path.relative_to(ROOT)), path.read_text(encoding="utf-8"))
