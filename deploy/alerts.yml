@@ -1,6 +1,6 @@
 # Prometheus alerting rules: one per Tenure alert, and two for what a process cannot report itself.
 #
-# Before you install this file, replace `docs/operations/monitoring.md` in the first rule with the
+# Before you install this file, replace `docs/operations/runbook.md` in the first rule with the
 # URL at which you publish that page. All other rules refer to the same `runbook_url`.
 #
 # Every member reports on the whole cluster, so the rules drop the `instance` label to merge the
@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}"
-          runbook_url: &runbook_url "docs/operations/monitoring.md#{{ $labels.id }}"
+          runbook_url: &runbook_url "docs/operations/runbook.md#{{ $labels.id }}"
       # A member that crashes forgets the changes that it has seen, but Prometheus does not. The
       # threshold and the window are those of etcd's alert `etcdHighNumberOfLeaderChanges`.
       - alert: TenureLeaderFlapping

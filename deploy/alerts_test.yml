@@ -18,7 +18,7 @@ tests:
               {id: no_quorum, job: orders, instance: a, severity: critical}
             exp_annotations:
               summary: a sees no leader or no quorum
-              runbook_url: docs/operations/monitoring.md#no_quorum
+              runbook_url: docs/operations/runbook.md#no_quorum
       - eval_time: 90s
         alertname: TenureNoQuorum
         exp_alerts: []
@@ -45,7 +45,7 @@ tests:
               {id: member_unreachable, job: orders, node: c, severity: critical}
             exp_annotations:
               summary: c is unreachable
-              runbook_url: docs/operations/monitoring.md#member_unreachable
+              runbook_url: docs/operations/runbook.md#member_unreachable
       - eval_time: 30s
         alertname: TenureNodePoisoned
         exp_alerts:
@@ -53,7 +53,7 @@ tests:
               {id: node_poisoned, job: orders, node: b, severity: critical}
             exp_annotations:
               summary: b is poisoned and rejects all calls
-              runbook_url: docs/operations/monitoring.md#node_poisoned
+              runbook_url: docs/operations/runbook.md#node_poisoned
       - eval_time: 4m
         alertname: TenureGroupUnderReplicated
         exp_alerts: []
@@ -64,7 +64,7 @@ tests:
               {id: group_under_replicated, job: orders, subject: carts, severity: warning}
             exp_annotations:
               summary: Group carts is under-replicated
-              runbook_url: docs/operations/monitoring.md#group_under_replicated
+              runbook_url: docs/operations/runbook.md#group_under_replicated
 
   - name: a failsafe that is in use raises an alert sooner than one that is not armed
     interval: 15s
@@ -84,7 +84,7 @@ tests:
               {id: group_failsafe_in_use, node: a, subject: carts, severity: warning}
             exp_annotations:
               summary: Group carts depends on its failsafe
-              runbook_url: docs/operations/monitoring.md#group_failsafe_in_use
+              runbook_url: docs/operations/runbook.md#group_failsafe_in_use
       - eval_time: 4m
         alertname: TenureGroupFailsafeUnarmed
         exp_alerts: []
@@ -95,7 +95,7 @@ tests:
               {id: group_failsafe_unarmed, subject: users, severity: warning}
             exp_annotations:
               summary: The failsafe of group users is not armed
-              runbook_url: docs/operations/monitoring.md#group_failsafe_unarmed
+              runbook_url: docs/operations/runbook.md#group_failsafe_unarmed
 
   - name: a group that is left paused raises an alert
     interval: 1m
@@ -109,7 +109,7 @@ tests:
           - exp_labels: {id: group_paused, subject: carts, severity: warning}
             exp_annotations:
               summary: Group carts is paused
-              runbook_url: docs/operations/monitoring.md#group_paused
+              runbook_url: docs/operations/runbook.md#group_paused
 
   - name: a target that is down raises an alert, unless it belongs to another service
     interval: 15s
@@ -133,7 +133,7 @@ tests:
               {id: target_down, job: orders, instance: a, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape a
-              runbook_url: docs/operations/monitoring.md#target_down
+              runbook_url: docs/operations/runbook.md#target_down
       - eval_time: 14m
         alertname: TenureTargetDown
         exp_alerts:
@@ -141,12 +141,12 @@ tests:
               {id: target_down, job: orders, instance: a, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape a
-              runbook_url: docs/operations/monitoring.md#target_down
+              runbook_url: docs/operations/runbook.md#target_down
           - exp_labels:
               {id: target_down, job: tenure, instance: new, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape new
-              runbook_url: docs/operations/monitoring.md#target_down
+              runbook_url: docs/operations/runbook.md#target_down
 
   - name: leaders that crash in turn raise an alert, although no member counts more than three
     interval: 1m
@@ -164,7 +164,7 @@ tests:
           - exp_labels: {id: leader_flapping, job: orders, severity: warning}
             exp_annotations:
               summary: The Raft leader changes frequently
-              runbook_url: docs/operations/monitoring.md#leader_flapping
+              runbook_url: docs/operations/runbook.md#leader_flapping
       - eval_time: 30m
         alertname: TenureLeaderFlapping
         exp_alerts: []

@@ -95,7 +95,7 @@ class ServerStatus(TypedDict):
 
 
 class LedgerEvent(TypedDict):
-    """An event of the history. ``docs/reference/history.md`` describes the fields and the kinds."""
+    """An event of the history. ``docs/operations/monitoring.md`` describes the main fields."""
 
     number: int
     at_ms: int

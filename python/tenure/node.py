@@ -523,7 +523,7 @@ class Node(LocksAndElections, BaseNode):
     ) -> OpsResponse:
         """Handles a health or monitoring request, for applications with their own HTTP server.
 
-        ``target`` is a path from ``docs/operations/probes.md`` with its query string, as in
+        ``target`` is a path from ``docs/operations/monitoring.md`` with its query string, as in
         ``node.ops("/health/ready")``. ``headers`` are the request headers. The application is
         responsible for access control, with one exception: a request to drain the gates always
         requires the token from ``ops_token_file``. That request is also the only one that blocks.

@@ -455,7 +455,7 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("host:port or off"),
         default: "off",
         description: "HTTP address for health probes, load balancers and monitoring; see \
-                      `docs/operations/probes.md`. If the address is in use, the node starts \
+                      `docs/operations/monitoring.md`. If the address is in use, the node starts \
                       anyway, logs a warning and retries every second. For `tenure node`, the \
                       default is 127.0.0.1:7080.",
     },
@@ -473,7 +473,7 @@ pub const SETTINGS: &[Setting] = &[
         description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, \
                       inaccessible to other users. /health/drain always requires the token. \
                       /status requires it too, except on loopback in a cluster that has no TLS, no \
-                      secret and no ACL; see `docs/operations/probes.md`. The file is read on \
+                      secret and no ACL; see `docs/operations/monitoring.md`. The file is read on \
                       each such request.",
     },
     Setting {

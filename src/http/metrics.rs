@@ -283,7 +283,7 @@ fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
     });
     table.gauges(
         "alerts",
-        "Number of active alerts, by ID. See docs/operations/monitoring.md.",
+        "Number of active alerts, by ID. See docs/operations/runbook.md.",
         labeled("id", by_rule),
     );
     let mut active = BTreeMap::new();

@@ -2,7 +2,7 @@
 //!
 //! [`handle`] maps a request to a response and is independent of the transport. Requests come from
 //! the built-in listener, which [`open`] starts on `ops_listen`, or from the host's own HTTP server
-//! (`tenure_node_ops` in C, `Node.ops` in Python). `docs/operations/probes.md` lists the routes.
+//! (`tenure_node_ops` in C, `Node.ops` in Python). `docs/operations/monitoring.md` has the routes.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Alert rules. The status page, `tenure status` and the alert metrics all use these rules, and the
-//! Prometheus rules are based on those metrics. `docs/operations/monitoring.md` has a section for
+//! Prometheus rules are based on those metrics. `docs/operations/runbook.md` has a section for
 //! each rule.
 //!
 //! This module lists and evaluates the rules. Those of each subject are in a module `*_alerts`.

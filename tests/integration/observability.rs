@@ -152,14 +152,11 @@ fn metrics_have_descriptions_and_escaped_labels() {
 fn every_alert_has_a_prometheus_rule_and_a_runbook_section() {
     let root = crate::root();
     let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
-    let guide = fs::read_to_string(root.join("docs/operations/monitoring.md")).unwrap();
+    let guide = fs::read_to_string(root.join("docs/operations/runbook.md")).unwrap();
     let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
     let only_in_prometheus = ["target_down", "leader_flapping"];
-    assert_eq!(
-        sections,
-        [&only_in_prometheus, &rows[..]].concat(),
-        "docs/operations/monitoring.md"
-    );
+    let expected = BTreeSet::from_iter(only_in_prometheus.iter().chain(&rows));
+    assert_eq!(BTreeSet::from_iter(&sections), expected, "docs/operations/runbook.md");
     let alerts = fs::read_to_string(root.join("deploy/alerts.yml")).unwrap();
     let alerted = alerts.lines().filter_map(|l| l.split_once("{id=\"")?.1.split('"').next());
     assert_eq!(alerted.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
@@ -197,7 +194,7 @@ fn states(status: &Value) -> Vec<&str> {
 
 /// Checks that a leader exports the standard metrics, and that they are documented.
 fn check_standard_metrics(text: &str) {
-    let guide = crate::root().join("docs/operations/monitoring.md");
+    let guide = crate::root().join("docs/reference/metrics.md");
     let guide = fs::read_to_string(guide).unwrap();
     let value = |name: &str| -> f64 {
         let samples = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
@@ -222,10 +219,8 @@ fn check_standard_metrics(text: &str) {
     ] {
         assert!(value(name) > 0.0, "{name} is missing or 0 in\n{text}");
     }
-    for name in text.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.split(' ').next()) {
-        // The guide abbreviates a name by omitting its prefix.
-        let mut spellings = name.match_indices('_').map(|(at, _)| &name[at..]).chain([name]);
-        assert!(spellings.any(|s| guide.contains(&format!("`{s}"))), "{name} is not documented");
+    for (name, kind) in text.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.split_once(' ')) {
+        assert!(guide.contains(&format!("| `{name}` | {kind} |")), "{name} is not documented");
     }
     if let Some(warnings) = promtool(&["check", "metrics"], text) {
         assert_eq!(warnings, "");

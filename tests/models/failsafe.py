@@ -1,4 +1,4 @@
-"""Exhaustive model of the rules in docs/reference/failsafe.md, with time and message delay.
+"""Exhaustive model of failsafe (src/replication/group/promises.rs), with time and message delay.
 
 One primary, one replica, and a second replica that may join. An election may end after any single
 report, which covers `accept-loss` and unclean elections. Invariant: the old primary's gate is

@@ -15,7 +15,7 @@ use crate::owned::TextOut;
 const HEAD_MAX: usize = 1 << 16;
 
 /// Handles an HTTP health probe or operator request in the same way as the built-in listener (the
-/// setting `ops_listen`). Works on any node. docs/operations/probes.md lists the paths. The host is
+/// setting `ops_listen`). Works on any node. See docs/operations/monitoring.md. The host is
 /// responsible for access control. In addition, a drain request must always carry a token. The
 /// setting `ops_token_file` names the file that contains this token.
 ///

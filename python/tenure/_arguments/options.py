@@ -252,7 +252,7 @@ class NodeOptions(TypedDict, total=False):
     """
     ops_listen: str | None
     """HTTP address for health probes, load balancers and monitoring; see
-    `docs/operations/probes.md`. If the address is in use, the node starts anyway, logs a
+    `docs/operations/monitoring.md`. If the address is in use, the node starts anyway, logs a
     warning and retries every second. For `tenure node`, the default is 127.0.0.1:7080.
     """
     ops_read_token_file: Path | None
@@ -263,7 +263,7 @@ class NodeOptions(TypedDict, total=False):
     """File that contains the bearer token for `ops_listen`: at least 16 bytes, inaccessible to
     other users. /health/drain always requires the token. /status requires it too, except on
     loopback in a cluster that has no TLS, no secret and no ACL; see
-    `docs/operations/probes.md`. The file is read on each such request.
+    `docs/operations/monitoring.md`. The file is read on each such request.
     """
     peers: Addresses | None
     """Initial members of the cluster, including this node. The list must be the same on all of

@@ -1,4 +1,5 @@
 //! Checked-in files that are generated from the Rust source.
 
 mod c_header;
+mod metrics;
 mod tables;

@@ -32,7 +32,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// Fails unless the checked-in file has this text. `make fix` writes it instead.
-fn check_file(name: &str, expected: &str) {
+pub(super) fn check_file(name: &str, expected: &str) {
     let path = path(name);
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         fs::write(&path, expected).unwrap();
@@ -221,7 +221,7 @@ fn group_settings_reference() -> String {
          The ledger stores them, so all of the group's servers use the same values. Give them\n\
          when you create the group, or alter them while it runs. The group's status has one\n\
          field for each.\n\n\
-         In [`tenure group`](command.md#replica-groups), each setting is an option, and times\n\
+         In [`tenure group`](command.md), each setting is an option, and times\n\
          are in seconds: `lease_ttl_ms` is `--lease-ttl SECONDS`. In Python, each is a keyword\n\
          argument, as above: `node.groups.alter(\"orders\", lease_ttl=5)`.\n\n\
          | name | accepts | default | can be altered | what it does |\n|---|---|---|---|---|\n",
@@ -254,7 +254,7 @@ fn settings_reference_is_current() {
          A `gate.*` setting on a node is the default for all its gates. To override it for one\n\
          gate in Python, omit the prefix: `node.gate(\"writes\", refresh_window=0.5)`.\n\n\
          Settings that are marked as experimental, or as only for tests, may\n\
-         [change in any release](versioning.md).\n\n\
+         [change in any release](../operations/upgrade.md#versioning-policy).\n\n\
          | name | accepts | default | what it does |\n|---|---|---|---|\n",
     );
     for s in SETTINGS {

@@ -1,4 +1,4 @@
-"""Recovery from permanent quorum loss, as described in docs/operations/recover.md."""
+"""Recovery from permanent quorum loss, as described in docs/operations/backup.md."""
 
 from __future__ import annotations
 
