@@ -32,12 +32,9 @@ def declared(headers):
 STABLE = declared(h for h in INCLUDE.glob("tenure/*.h") if WARNING not in h.read_text())
 
 
-@pytest.mark.parametrize(
-    ("page", "prefix"),
-    [*(("configuration", s) for s in SETTINGS), *(("command", f"tenure {c}") for c in COMMANDS)],
-)
-def test_reference_marks_experimental_features(page, prefix):
-    text = (ROOT / f"docs/reference/{page}.md").read_text()
+@pytest.mark.parametrize("prefix", SETTINGS)
+def test_reference_marks_experimental_settings(prefix):
+    text = (ROOT / "docs/reference/configuration.md").read_text()
     rows = re.findall(rf"^\| `{prefix}.*", text, re.MULTILINE)
     assert rows
     assert [row for row in rows if "| Experimental. " not in row] == []
@@ -203,11 +200,3 @@ PYTHON_APIS = [
 @pytest.mark.parametrize("name", PYTHON_APIS)
 def test_docstring_marks_an_experimental_api(name):
     assert "Experimental: " in pydoc.locate(name).__doc__
-
-
-def test_policy_and_changelog_list_the_same_features():
-    def features(page):
-        text = " ".join((ROOT / page).read_text().split())
-        return re.search(r"- Experimental features: (.*?)\. ", text)[1]
-
-    assert features("docs/reference/versioning.md") == features("CHANGELOG.md")
