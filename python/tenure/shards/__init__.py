@@ -95,7 +95,7 @@ SLOTS = 16_384
 
 
 class ShardOptions(ReplicaOptions, total=False):
-    """Keyword arguments of :meth:`tenure.Node.shards`, which describes them."""
+    """Keyword arguments of :meth:`tenure.Node.shards`; see ``docs/guides/shards.md``."""
 
     weight: int
     max_groups: int | None

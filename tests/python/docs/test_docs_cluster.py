@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import sys
 from pathlib import Path
@@ -89,9 +90,8 @@ def test_cluster_guide_commands_work(tmp_path: Path) -> None:
 
 @pytest.mark.suite("slow")
 def test_shard_guide_python_host_migrates_a_shard(tmp_path: Path) -> None:
-    host, script = examples("shard-host-python")
-    assert host == (ROOT / "examples/replica/sharded_store.py").read_text()
-    (tmp_path / "sharded_store.py").write_text(host)
+    (script,) = examples("shard-host-python")
+    shutil.copy(ROOT / "examples/replica/sharded_store.py", tmp_path)
     script = script.replace("python ", f"{sys.executable} ")
     output = run([f"export TENURE_OPS_LISTEN=off\n{script}"], tmp_path)
     assert "hello" in output.splitlines(), output
