@@ -36,7 +36,7 @@ GossipKeyAction = Literal["install", "use", "remove", "rotate"]
 
 
 class LockOptions(TypedDict, total=False):
-    """Keyword arguments of the methods that acquire a lock; see :meth:`tenure.Node.acquire`."""
+    """Keyword arguments of the methods that acquire a lock; see ``docs/reference/python.md``."""
 
     mode: LockMode | str
     units: int

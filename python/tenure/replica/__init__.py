@@ -72,7 +72,7 @@ __all__ = [
 
 
 class ReplicaOptions(TypedDict, total=False):
-    """Keyword arguments of :meth:`tenure.Node.replica`, which describes them."""
+    """Keyword arguments of :meth:`tenure.Node.replica`; see ``docs/guides/replica-groups.md``."""
 
     address: str
     labels: Mapping[str, str]

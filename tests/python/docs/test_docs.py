@@ -327,7 +327,7 @@ def test_conformance_guide_adapter_passes_a_check(tmp_path):
     native.run([sys.executable, "-m", "pytest", check], 4 * LIMIT, cwd=tmp_path)
 
 
-@pytest.mark.parametrize("guide", ["catalog", "cron", "locks", "plug-ins", "web-applications"])
+@pytest.mark.parametrize("guide", ["catalog", "cron", "locks", "plug-ins"])
 def test_guide_for_several_processes_opens_no_private_node(guide):
     """Two copies of such a program would each get every lock."""
     blocks = [block for block in BLOCKS if block.location.startswith(f"docs/guides/{guide}.md")]

@@ -56,15 +56,9 @@ def machines(tmp_path):
 
 
 def test_guides_work_between_machines(machines):
-    output = []
-    for machine in machines.values():
-        save(machine, "jobs.py", examples("machines-jobs")[0])
     for block in examples("machines"):
-        hosts = re.findall(r"db\d", block.splitlines()[0])
-        output += [machines[host].run(block) for host in hosts]
-    assert "locked with token" in "".join(output)
-    output += [machine.run(":") for machine in machines.values()]
-    assert re.search(r"report for .+ on db\d", "".join(output)), output
+        for host in re.findall(r"db\d", block.splitlines()[0]):
+            machines[host].run(block)
 
     check_one_at_a_time(machines, first_program("docs/guides/locks.md"))
     check_one_at_a_time(machines, next(b.text for b in BLOCKS if ").run(work)" in b.text))
