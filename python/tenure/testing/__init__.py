@@ -249,7 +249,8 @@ class Cluster:
         if self._certificates is not None:
             return self._certificates.config(name)
         path = self._directory / f"{quote(name, safe='')}.conf"
-        path.write_text(f"node_id = {name}\n")
+        if not path.exists():
+            path.write_text(f"node_id = {name}\n")
         return path
 
     def lose_lock(self, key: Key) -> None:

@@ -18,7 +18,10 @@ class Certificates:
         self._directory = directory
         self._options = [] if cluster_id is None else [f"--cluster-id={cluster_id}"]
         if not directory.exists():
-            self._run("init", *members)
+            self._run("init")
+            # Any client of a test may administer its cluster.
+            (directory / "default.acl").unlink()
+            self._run("issue", *members)
 
     def config(self, name: str) -> Path:
         """Returns the settings file of a member or a client. A new client gets a certificate."""

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 import shutil
 import stat
 import subprocess
 
 import pytest
 
-from shell import tenure_command
+import tenure
+from cluster import PATIENT, free_address
+from shell import LONG_TIMEOUTS, tenure_command
 from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("integration")
@@ -39,7 +43,6 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
     first = key.read_bytes()
     assert certs("issue", "a", "--days", "9")[0] == 0
     assert key.read_bytes() != first
-    assert certs("issue", "--client", "admin")[0] == 0
     status, output, _ = certs("check", "--json")
     days = {row["uri"]: row["days_left"] for row in map(json.loads, output.splitlines())}
     assert status == 1, "a certificate expires in nine days"
@@ -60,7 +63,7 @@ def test_existing_ca_is_not_overwritten(certs, tmp_path):
     status, _, error = certs("init", "a")
     assert (status, "exists" in error) == (64, True)
     assert certs("issue", "../a")[0] == 64
-    assert sorted(path.name for path in (tmp_path / "certs").iterdir()) == ["ca.key", "ca.pem"]
+    assert {path.stem for path in (tmp_path / "certs").iterdir()} == {"admin", "ca", "default"}
 
 
 def test_certificate_is_not_overwritten_by_another_identity(certs, tmp_path):
@@ -69,10 +72,109 @@ def test_certificate_is_not_overwritten_by_another_identity(certs, tmp_path):
     status, _, error = certs("issue", "a", "--client")
     assert (status, "tenure://tenure/a" in error) == (64, True)
     assert (tmp_path / "certs/a.pem").read_bytes() == before
+    status, _, error = certs("issue", "admin")
+    assert (status, "pass --client" in error) == (64, True)
+    (foreign := tmp_path / "certs/web.key").write_text("of the web server")
+    assert (certs("issue", "web")[0], foreign.read_text()) == (64, "of the web server")
+
+
+def test_edited_files_are_never_overwritten(certs, tmp_path):
+    (directory := tmp_path / "certs").mkdir()
+    edited = [directory / name for name in ("default.acl", "a.conf", "admin.conf", "b.conf")]
+    for path in edited:
+        path.write_text("# mine\n")
+    for arguments in ("init a", "issue b"):
+        status, _, notes = certs(*arguments.split())
+        assert (status, "acl_file = " in notes) == (0, True), "the missing settings are shown"
+    for arguments in ("issue a b", "issue --client admin"):
+        assert certs(*arguments.split())[::2] == (0, "")
+    assert {path.read_text() for path in edited} == {"# mine\n"}
+
+
+def test_renewed_key_keeps_its_owner_and_group_access(certs, tmp_path):
+    assert certs("init", "a")[0] == 0
+    (key := tmp_path / "certs/a.key").chmod(0o640)
+    if os.geteuid() == 0:
+        os.chown(key, 1234, 5678)
+    before = key.stat()
+    assert certs("issue", "a")[0] == 0
+    for field in ("st_uid", "st_gid", "st_mode"):
+        assert getattr(key.stat(), field) == getattr(before, field)
 
 
 @pytest.mark.parametrize(
-    "arguments", [["a", "b c"], ["a", "ca"], ["a", ""], ["a", "--cluster-id", "x/y"]]
+    ("line", "clients"),
+    [
+        ("init m --clients a b", None),
+        ("init --clients a m", None),
+        ("init m --clients a,b --days 9 c", None),
+        ("issue m --client a", None),
+        ("init m n --clients a,admin --clients b", {"a", "b"}),
+        ("init --clients a --days 9 m", {"a"}),
+        ("issue --client a b", {"a", "b"}),
+        ("issue a b --client", {"a", "b"}),
+        ("issue m n", set()),
+    ],
+)
+def test_command_line_must_show_which_names_are_clients(certs, tmp_path, line, clients):
+    if line.startswith("issue"):
+        assert certs("init")[0] == 0
+    status, _, error = certs(*line.split())
+    if clients is None:
+        assert (status, "cannot tell which names are clients" in error) == (64, True)
+        assert not (tmp_path / "certs/m.pem").exists()
+    else:
+        assert set(re.findall(r"/client/(\w+)", certs("check")[1])) == clients | {"admin"}
+
+
+def test_new_member_gets_an_acl_only_if_the_cluster_was_created_with_one(certs, tmp_path):
+    directory = tmp_path / "certs"
+    assert certs("init")[0] == certs("issue", "a")[0] == 0
+    (directory / "default.acl").unlink()
+    assert certs("issue", "b")[0] == 0
+    names = [path.stem for path in directory.iterdir() if "acl_file =" in path.read_text()]
+    assert names == ["a"]
+
+
+def test_only_admin_administers_a_new_cluster(certs, tmp_path):
+    assert certs("init", "a", "--clients", "web")[0] == 0
+    address, directory = free_address(), tmp_path / "certs"
+    lines = (directory / "a.conf").read_text().splitlines()
+    member = dict(line.split(" = ") for line in lines)
+    member |= {"data_dir": tmp_path / "a", "listen": address, "peers": {"a": address}}
+
+    def connect(name):
+        return tenure.connect(address, config=directory / f"{name}.conf", **PATIENT)
+
+    def check_web():
+        for statement in ("CREATE TABLE IF NOT EXISTS t AS 'a'", "SHOW LOCKS", "SHOW SCHEDULES"):
+            web.admin.execute(statement)
+        with web.lock("k", timeout=LIMIT), pytest.raises(tenure.ForbiddenError):
+            web.admin.execute("RELEASE LOCK k")
+        with pytest.raises(tenure.ForbiddenError):
+            web.admin.set_acl("* * admin")
+
+    with tenure.Node(**member, **PATIENT), connect("web") as web, connect("admin") as admin:
+        check_web()
+        save = ("snapshot", "save", tmp_path / "copy", "--connect", address, *LONG_TIMEOUTS)
+        for name, status in (("web", 1), ("admin", 0)):
+            saved = tenure_command(*save, "--config", directory / f"{name}.conf")
+            assert saved.returncode == status, saved
+        admin.admin.set_acl("admin * admin\nweb web/ lock")
+        # The file would let `web` take any lock.
+        for text in ("# client prefix permissions\n", "\n", "web quota 50%"):
+            with pytest.raises(tenure.InvalidArgumentError, match="acl remove"):
+                admin.admin.set_acl(text)
+        with pytest.raises(tenure.ForbiddenError):
+            web.acquire("k", timeout=LIMIT)
+        admin.admin.set_acl("")
+        check_web()
+        admin.admin.set_acl("web quota 50%")
+        check_web()
+
+
+@pytest.mark.parametrize(
+    "arguments", [["a", "b c"], ["a", "ca"], ["a", ""], ["admin"], ["a", "--cluster-id", "x/y"]]
 )
 def test_invalid_identity_is_rejected_before_anything_is_written(certs, tmp_path, arguments):
     status, _, error = certs("init", *arguments)
@@ -89,6 +191,7 @@ def test_settings_file_names_the_files_and_the_configured_cluster(certs, tmp_pat
         f"tls_key = {directory}/a.key",
         "cluster_id = prod",
         "node_id = a",
+        f"acl_file = {directory}/default.acl",
     ]
 
 

@@ -1,46 +1,64 @@
 //! `tenure cert`: creates a cluster's TLS certificates and shows when they expire.
 //!
 //! The directory holds `ca.pem` and `ca.key`, and for each node `NAME.pem`, `NAME.key` and a
-//! settings file `NAME.conf` that refers to them.
+//! settings file `NAME.conf` that refers to them. The members' settings also refer to the ACL
+//! `default.acl`. Users edit the settings and the ACL, so neither is ever overwritten.
 
+mod order;
 mod x509;
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::json;
 use tenure::base::NodeId;
 
+use self::order::{CLIENTS, NAMES, NameOrder};
 use self::x509::{CertificateAuthority, Files, Summary};
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::name::Name;
-use crate::output::Output;
+use crate::output::{Output, notice};
 
 /// The stem of the CA's file names, `ca.pem` and `ca.key`.
 const CA: &str = "ca";
+/// The file name of a new cluster's ACL.
+const ACL_FILE: &str = "default.acl";
+/// The only client that this ACL lets administer the cluster.
+const ADMIN: &str = "admin";
 
 #[derive(clap::Subcommand)]
 pub enum Action {
-    /// Create the cluster's CA, and certificates for its initial members
+    /// Create the cluster's CA, ACL and first certificates
+    ///
+    /// The members and the client `admin` get a certificate and a settings file each. Copy the ACL,
+    /// default.acl, to every member. Under it, only `admin` may administer the cluster.
     Init {
+        #[command(flatten)]
+        _order: NameOrder,
         /// Node IDs of the members
-        #[arg(value_name = "NAME")]
+        #[arg(id = NAMES, value_name = "NAME")]
         names: Vec<Name>,
         /// Also issue certificates to these clients, such as database servers
-        #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+        #[arg(id = CLIENTS, long = "clients", value_name = "NAME,...", value_delimiter = ',')]
         clients: Vec<Name>,
         #[command(flatten)]
         options: IssueOptions,
     },
     /// Create or renew certificates
+    ///
+    /// An existing settings file is not changed.
     Issue {
-        /// Node IDs
-        #[arg(value_name = "NAME", required = true)]
+        #[command(flatten)]
+        _order: NameOrder,
+        /// Node IDs of members, or with --client of clients
+        #[arg(id = NAMES, value_name = "NAME", required = true)]
         names: Vec<Name>,
         /// Issue client certificates instead of member ones
-        #[arg(long)]
+        #[arg(id = CLIENTS, long = "client")]
         client: bool,
         #[command(flatten)]
         options: IssueOptions,
@@ -75,12 +93,15 @@ pub struct IssueOptions {
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let out = &context.out;
     match action {
-        Action::Init { names, clients, options } => {
+        Action::Init { names, mut clients, options, .. } => {
+            if !clients.contains(&Name::new(ADMIN)) {
+                clients.push(Name::new(ADMIN));
+            }
             let request = Request::new(&names, &clients, options, context)?;
             create_ca(&request, out)?;
             issue(&request, out)?;
         }
-        Action::Issue { names, client, options } => {
+        Action::Issue { names, client, options, .. } => {
             let (members, clients) = if client { (vec![], names) } else { (names, vec![]) };
             issue(&Request::new(&members, &clients, options, context)?, out)?;
         }
@@ -97,11 +118,28 @@ struct Request {
     subjects: Vec<Subject>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Member,
+    Client,
+}
+
+impl Role {
+    fn uri(self, cluster: &str, name: &str) -> String {
+        match self {
+            Role::Member => format!("tenure://{cluster}/{name}"),
+            Role::Client => format!("tenure://{cluster}/client/{name}"),
+        }
+    }
+}
+
 struct Subject {
     node: NodeId,
+    role: Role,
     /// The subject alternative name, from which the cluster takes the node's identity.
     uri: String,
     files: Files,
+    is_renewal: bool,
 }
 
 impl Request {
@@ -124,18 +162,19 @@ impl Request {
         }
         if let Some(name) = members.iter().find(|name| clients.contains(name)) {
             return Err(Error::usage(format!(
-                "cannot issue a certificate for \"{name}\": members and clients need distinct names"
+                "cannot issue a certificate for \"{name}\": a client has that name; give the \
+                 member another"
             )));
         }
-        let subject = |name, kind| Subject::new(name, &format!("tenure://{cluster}/{kind}"), &dir);
-        let members = members.iter().map(|name| subject(name, ""));
-        let subjects = members.chain(clients.iter().map(|name| subject(name, "client/")));
+        let subject = |name, role| Subject::new(name, role, &cluster, &dir);
+        let members = members.iter().map(|name| subject(name, Role::Member));
+        let subjects = members.chain(clients.iter().map(|name| subject(name, Role::Client)));
         Ok(Request { subjects: subjects.collect::<Result<_>>()?, dir, cluster, days })
     }
 }
 
 impl Subject {
-    fn new(name: &Name, uri_prefix: &str, dir: &Path) -> Result<Subject> {
+    fn new(name: &Name, role: Role, cluster: &str, dir: &Path) -> Result<Subject> {
         let invalid = |cause: &str| {
             Error::usage(format!("cannot issue a certificate for \"{name}\": {cause}"))
         };
@@ -144,34 +183,59 @@ impl Subject {
         if id == CA || id.starts_with('.') || id.contains('/') {
             return Err(invalid("the name must not be `ca`, start with a dot or contain /"));
         }
-        let (uri, files) = (format!("{uri_prefix}{id}"), Files::new(dir, id));
-        if files.certificate.exists() {
+        let (uri, files) = (role.uri(cluster, id), Files::new(dir, id));
+        let is_renewal = files.certificate.exists();
+        if is_renewal {
             let owner = Summary::read(&files.certificate)?.uri;
-            if owner.as_ref() != Some(&uri) {
-                return Err(Error::usage(format!(
-                    "cannot overwrite {}: it belongs to {}; choose another name or another --dir",
-                    files.certificate.display(),
-                    owner.as_deref().unwrap_or("another application")
-                )));
+            let owner = owner.as_deref().unwrap_or("another application");
+            if owner != uri {
+                let remedy = if owner == Role::Client.uri(cluster, id) {
+                    "to renew that client's certificate, pass --client"
+                } else if owner == Role::Member.uri(cluster, id) {
+                    "give the client another name, or omit --client to renew the member's"
+                } else {
+                    "check --cluster-id and --client, or choose another name or another --dir"
+                };
+                let path = files.certificate.display();
+                let message = format!("cannot overwrite {path}: it belongs to {owner}; {remedy}");
+                return Err(Error::usage(message));
             }
+        } else if files.key.exists() {
+            return Err(Error::usage(format!(
+                "cannot overwrite {}: no certificate shows whose key it is; remove it, or choose \
+                 another name",
+                files.key.display()
+            )));
         }
-        Ok(Subject { node, uri, files })
+        Ok(Subject { node, role, uri, files, is_renewal })
     }
 }
 
+/// Creates the CA and the ACL of a new cluster.
 fn create_ca(Request { dir, cluster, .. }: &Request, out: &Output) -> Result<()> {
     let files = Files::new(dir, CA);
     if let Some(path) = [&files.key, &files.certificate].into_iter().find(|path| path.exists()) {
         return Err(Error::usage(format!(
-            "cannot create a CA: {} already exists; use `tenure cert issue` to add certificates",
+            "cannot create a CA: {} already exists; add a member with `tenure cert issue`, or \
+             a client with its option --client",
             path.display()
         )));
     }
     fs::create_dir_all(dir).map_err(|e| Error::io(format_args!("create {}", dir.display()), &e))?;
+    // The ACL comes first, so that no failure leaves a CA whose members would lack it.
+    let acl = dir.join(ACL_FILE);
+    let about_acl = match create_editable(&acl, include_str!("default.acl"))? {
+        true => "ACL, under which only the client admin administers",
+        false => "existing ACL",
+    };
     CertificateAuthority::create(cluster, &files)?;
     let (certificate, key) = (files.certificate.display(), files.key.display());
-    let text = format!("{certificate}: CA certificate; private key in {key}");
-    out.value(&json!({ "ca": certificate.to_string() }), text)
+    let acl = acl.display().to_string();
+    let lines = [
+        format!("{certificate}: CA certificate; private key in {key}"),
+        format!("{acl}: {about_acl}; copy it to every member"),
+    ];
+    out.lines(&json!({ "ca": certificate.to_string(), "acl": acl }), lines)
 }
 
 fn issue(request: &Request, out: &Output) -> Result<()> {
@@ -183,32 +247,69 @@ fn issue(request: &Request, out: &Output) -> Result<()> {
         )));
     }
     let authority = CertificateAuthority::read(&ca)?;
-    for subject @ Subject { node, uri, files } in &request.subjects {
+    for subject @ Subject { node, role, uri, files, .. } in &request.subjects {
         authority.issue(uri, days, files)?;
-        let config = write_settings(request, subject)?.display().to_string();
+        let config = create_settings(request, subject)?.display().to_string();
         let node = Name::new(node.as_str());
         let value = json!({ "node_id": node, "uri": uri, "config": config, "days": days });
-        out.value(&value, format_args!("{config}: settings for {uri}, valid for {days} days"))?;
+        let role = if *role == Role::Member { "member" } else { "client" };
+        let text = format!("{config}: settings for the {role} {uri}, valid for {days} days");
+        out.value(&value, text)?;
     }
     Ok(())
 }
 
-/// Writes the settings file of a subject, and returns its path.
-fn write_settings(request: &Request, Subject { node, .. }: &Subject) -> Result<PathBuf> {
+/// Creates the settings file of a subject unless it exists, and returns its path.
+fn create_settings(request: &Request, subject: &Subject) -> Result<PathBuf> {
+    let Subject { node, role, .. } = subject;
     let path = request.dir.join(format!("{node}.conf"));
-    let written = request.dir.canonicalize().and_then(|dir| {
-        let (ca, own) = (Files::new(&dir, CA), Files::new(&dir, node.as_str()));
-        let settings = format!(
-            "tls_ca = {}\ntls_cert = {}\ntls_key = {}\ncluster_id = {}\nnode_id = {node}\n",
-            ca.certificate.display(),
-            own.certificate.display(),
-            own.key.display(),
-            request.cluster,
-        );
-        fs::write(&path, settings)
-    });
-    written.map_err(|error| Error::io(format_args!("write {}", path.display()), &error))?;
+    let dir = request.dir.canonicalize();
+    let dir = dir.map_err(|error| Error::io(format_args!("write {}", path.display()), &error))?;
+    let (ca, own, acl) =
+        (Files::new(&dir, CA), Files::new(&dir, node.as_str()), dir.join(ACL_FILE));
+    let mut settings = vec![
+        format!("tls_ca = {}", ca.certificate.display()),
+        format!("tls_cert = {}", own.certificate.display()),
+        format!("tls_key = {}", own.key.display()),
+        format!("cluster_id = {}", request.cluster),
+        format!("node_id = {node}"),
+    ];
+    let (is_member, has_acl) = (*role == Role::Member, acl.exists());
+    if is_member && has_acl {
+        settings.push(format!("acl_file = {}", acl.display()));
+    }
+    let is_created = create_editable(&path, &(settings.join("\n") + "\n"))?;
+    if is_created && is_member && !has_acl {
+        notice(format_args!(
+            "{} has no acl_file, because there is no {}; if the other members have one, add it",
+            path.display(),
+            acl.display()
+        ));
+    } else if !is_created && !subject.is_renewal {
+        notice(format_args!(
+            "{} exists and was not changed; it needs these lines:",
+            path.display()
+        ));
+        settings.iter().for_each(notice);
+    }
     Ok(path)
+}
+
+/// Creates a file that users edit afterwards. Returns false, and changes nothing, if it exists.
+fn create_editable(path: &Path, text: &str) -> Result<bool> {
+    let create = || {
+        let mut file = tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o644))
+            .tempfile_in(path.parent().unwrap_or(Path::new(".")))?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist_noclobber(path).map_err(io::Error::from)
+    };
+    match create() {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(Error::io(format_args!("write {}", path.display()), &error)),
+    }
 }
 
 #[derive(Serialize)]

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -18,7 +18,9 @@ use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
 use crate::error::{Error, Result};
+use crate::output::notice;
 
+const GROUP_READ: u32 = 0o040;
 const CA_DAYS: u16 = 3650;
 const SECONDS_PER_DAY: i64 = 86_400;
 /// A new certificate is valid from this long ago, so that a machine with a slow clock accepts it.
@@ -52,14 +54,25 @@ impl Files {
     /// keeps using its old certificate and key until the two files match each other.
     fn replace(&self, certificate: &str, key: &str) -> io::Result<()> {
         let dir = self.key.parent().unwrap_or(Path::new("."));
-        let stage = |text: &str, mode| -> io::Result<NamedTempFile> {
+        let stage = |text: &str, path: &Path, mut mode| -> io::Result<NamedTempFile> {
             let mut file = NamedTempFile::new_in(dir)?;
             file.write_all(text.as_bytes())?;
+            // A node that runs as another user must still be able to read a renewed file.
+            if let Ok(old) = fs::metadata(path) {
+                match fchown(file.as_file(), Some(old.uid()), Some(old.gid())) {
+                    Ok(()) => mode = old.mode() & (mode | GROUP_READ),
+                    Err(error) => notice(format_args!(
+                        "cannot keep the owner of {}: {error}; run chown on it",
+                        path.display()
+                    )),
+                }
+            }
             file.as_file().set_permissions(Permissions::from_mode(mode))?;
             file.as_file().sync_all()?;
             Ok(file)
         };
-        let (certificate, key) = (stage(certificate, 0o644)?, stage(key, 0o600)?);
+        let (certificate, key) =
+            (stage(certificate, &self.certificate, 0o644)?, stage(key, &self.key, 0o600)?);
         key.persist(&self.key)?;
         certificate.persist(&self.certificate)?;
         Ok(())
