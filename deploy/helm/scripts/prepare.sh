@@ -65,13 +65,39 @@ create_ca() {
     fail "cannot issue a certificate: the members have a CA, but the Secret $CA_SECRET lacks its" \
       "key; restore that Secret, or supply all certificates"
   fi
-  tenure cert init --dir "$CA_SECRET"
+  cp .new/ca.{pem,key} "$CA_SECRET"
   save "$CA_SECRET"
+}
+
+# Returns true unless an earlier install has left the members' certificates or volume.
+is_first_install() {
+  local created
+  load "$MEMBER_SECRET"
+  lacks "$MEMBER_SECRET" ca.pem || is_supplied "$MEMBER_SECRET" || return 1
+  get api/v1 "persistentvolumeclaims/data-$RELEASE-member-0" || return 0
+  # Without Helm, the new StatefulSet may already have claimed the volume.
+  created=$(jq .metadata.creationTimestamp <<<"$body")
+  get apis/apps/v1 "statefulsets/$RELEASE-member" &&
+    has ".metadata.generation == 1 and .metadata.creationTimestamp <= $created" &&
+    has 'any(.spec.template.spec.containers[].env[]; .name == "TENURE_ACL_FILE")'
+}
+
+# Decides once whether the members have an ACL file. A cluster that ran without one keeps running
+# so, because its clients may need any permission.
+create_acl() {
+  ! get api/v1 "secrets/$ACL_SECRET" || return 0
+  mkdir "$ACL_SECRET"
+  touch "$ACL_SECRET"/{acl-file,default.acl}
+  if is_first_install; then
+    cp .new/default.acl "$ACL_SECRET"
+    printf /etc/tenure/default.acl >"$ACL_SECRET/acl-file"
+  fi
+  save "$ACL_SECRET"
 }
 
 # Usage: issue_certificates SECRET NAME...
 issue_certificates() {
-  local name options=(--dir "$CA_SECRET")
+  local name options=(--dir .new)
   [ "$1" = "$MEMBER_SECRET" ] || options+=(--client)
   load "$1"
   for name in "${@:2}"; do
@@ -82,8 +108,9 @@ issue_certificates() {
       [[ $(<"$MEMBER_SECRET/ca.pem") = *"$(<"$CA_SECRET/ca.pem")"* ]] ||
         fail "cannot issue a certificate: the members do not trust the CA of $CA_SECRET"
       [ -e "$1/ca.pem" ] || cp "$MEMBER_SECRET/ca.pem" "$1"
+      cp "$CA_SECRET"/ca.{pem,key} .new
       tenure cert issue "${options[@]}" "$name"
-      cp "$CA_SECRET/$name".{pem,key} "$1"
+      cp ".new/$name".{pem,key} "$1"
     fi
   done
   save "$1"
@@ -104,6 +131,9 @@ if get apis/apps/v1 "statefulsets/$RELEASE-redis"; then
     fail "cannot change redis.group to $GROUP: the servers have the data of another group"
 fi
 
+# Certificates are issued in this directory. Its CA and ACL are kept only if the release needs them.
+tenure cert init --dir .new >/dev/null
+create_acl
 load "$CA_SECRET"
 load "$PASSWORD_SECRET"
 for key in redis-password replication-password metrics-token; do

@@ -100,6 +100,9 @@ resources: {{ toJson .Values.scripts.resources }}
     defaultMode: 288
     sources:
       - secret: { name: {{ include "tenure.secret" (slice . 0 2) }} }
+      {{- if eq (index . 1) "member" }}
+      - secret: { name: {{ include "tenure.secret" (list (first .) "acl") }} }
+      {{- end }}
       {{- $secret := include "tenure.secret" (list (first .) "passwords") }}
       {{- range slice . 2 }}
       - secret: { name: {{ $secret }}, items: [{ key: {{ . }}, path: {{ . }} }] }

@@ -37,6 +37,10 @@ spec:
             - { name: TENURE_TLS_CA, value: /etc/tenure/ca.pem }
             - { name: TENURE_TLS_CERT, value: /etc/tenure/$(POD).pem }
             - { name: TENURE_TLS_KEY, value: /etc/tenure/$(POD).key }
+            # Empty for a cluster that was installed without an ACL.
+            - name: TENURE_ACL_FILE
+              valueFrom:
+                secretKeyRef: { name: {{ include "tenure.secret" (list $ "acl") }}, key: acl-file }
             - { name: TENURE_OPS_LISTEN, value: "0.0.0.0:7080" }
             - { name: TENURE_OPS_READ_TOKEN_FILE, value: /etc/tenure/metrics-token }
             - { name: TENURE_SENTINEL_LISTEN, value: "0.0.0.0:26379" }

@@ -10,7 +10,7 @@ annotations:
 {{- end }}
 
 {{- $secrets := dict }}
-{{- range list "ca" "member" "redis" "admin" "passwords" }}
+{{- range list "ca" "member" "redis" "admin" "passwords" "acl" }}
 {{- $_ := set $secrets . (include "tenure.secret" (list $ .)) }}
 {{- end }}
 {{- range $name, $clients := .Values.certificates.clients }}
@@ -47,6 +47,10 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [{{ .Release.Name }}-member, {{ .Release.Name }}-redis]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: [data-{{ .Release.Name }}-member-0]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -90,6 +94,7 @@ spec:
             - { name: CA_SECRET, value: {{ $secrets.ca }} }
             - { name: MEMBER_SECRET, value: {{ $secrets.member }} }
             - { name: ADMIN_SECRET, value: {{ $secrets.admin }} }
+            - { name: ACL_SECRET, value: {{ $secrets.acl }} }
             - { name: PASSWORD_SECRET, value: {{ $secrets.passwords }} }
             # Each line has a Secret, and the names in its certificates.
             - name: CERTIFICATES

@@ -31,6 +31,7 @@ pytestmark = [
 
 INSTALL = "helm install shop deploy/helm --wait --set image=registry.example.com/tenure:0.3.0"
 NODES = ["node1", "node2", "node3"]
+ACL_KEYS = {"acl-file", "default.acl"}
 MEMBERS = "shop-member-{0,1,2}"
 SERVERS = "shop-redis-{0,1,2}"
 REWRITE_FILES = f"for pod in {SERVERS}; do redis -h $pod.shop-redis BGREWRITEAOF; done"
@@ -287,6 +288,16 @@ def test_group_grows_and_shrinks_with_the_primary_on_the_last_pod(shop):
     assert len(shop.status()["replicas"]) == 3
 
 
+def test_server_certificate_cannot_administer(shop):
+    with pytest.raises(CommandError, match="lacks the `admin` permission"):
+        shop.run("""
+            kubectl exec shop-redis-0 -- bash -c 'cat /etc/tenure/$POD.{pem,key}' |
+              kubectl exec -i deploy/shop-admin -- bash -c 'umask 077; cat >/dev/shm/own
+                TENURE_NODE_ID=shop-redis-0 TENURE_TLS_CERT=/dev/shm/own \\
+                  TENURE_TLS_KEY=/dev/shm/own tenure acl remove'
+        """)
+
+
 def test_reinstall_continues_with_the_data_and_the_credentials(shop):
     secrets = shop.secrets()
     with shop.writing() as writer:
@@ -439,7 +450,7 @@ def test_second_release_with_valkey_shares_no_credential(shop, tmp_path):
     valkey = "--set redis.image=registry.example.com/tenure-valkey:0.3.0"
     blog.run(f"{INSTALL} {valkey} --set 'certificates.clients.orders={{orders-0,orders-1}}'")
     assert "orders-1.key" in blog.secrets()
-    assert set(blog.secrets().values()).isdisjoint(shop.secrets().values())
+    assert {key for key, _ in blog.secrets().items() & shop.secrets().items()} == ACL_KEYS
     with shop.writing(), blog.writing():
         blog.run(*examples("kubernetes-failover"))
     with blog.connect() as client:
@@ -461,7 +472,8 @@ def test_members_alone_run_with_existing_secrets(shop, tmp_path):
         {INSTALL} --set=existingSecrets.{{member=my-member,admin=my-admin,passwords=my-passwords}}
     """)
     assert own.next_token() > 0
-    assert own.secrets() == {}
+    assert own.secrets().keys() == ACL_KEYS
+    assert own.secrets()["acl-file"]
     own.run("helm uninstall shop")
 
 
