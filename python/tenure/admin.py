@@ -104,10 +104,12 @@ class Admin(NonCopyable):
         """Replaces the ACL, which defines client permissions and quotas.
 
         Each line is ``CLIENT PREFIX PERMISSION...`` or ``CLIENT quota PERCENT%``; see
-        ``docs/operations/security.md``. An empty string removes the ACL.
+        ``docs/operations/security.md``. Only an empty string removes the ACL, and the members'
+        ``acl_file`` then applies.
 
-        Raises ``InvalidArgumentError`` if a line is invalid, or if the client would remove its
-        own ``admin`` permission. Raises ``ForbiddenError`` if the client lacks that permission.
+        Raises ``InvalidArgumentError`` if a line is invalid, if any other text would leave no
+        permission rule, or if the client would remove its own ``admin`` permission. Raises
+        ``ForbiddenError`` if the client lacks that permission.
         """
         self._node._open.set_acl(text)
 

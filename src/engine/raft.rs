@@ -573,6 +573,7 @@ impl RaftEngine {
 
     /// Checks that the serving groups could continue under the ACL `text`.
     pub fn check_new_acl(&self, text: &str) -> Result<()> {
+        self.consensus.read_local(|ledger| ledger.acl().check_replacement(text))?;
         let acl = self.core.clients.permissions_under(text)?;
         let mut next = Some(GroupId::default());
         while let Some(after) = next {

@@ -176,11 +176,15 @@ impl Node {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the invalid line, or a replica group that would lose
-    /// servers that it needs; [`Status::Forbidden`] if a client lacks `admin`; the common
-    /// administration errors.
+    /// servers that it needs. The same for a text of only comments, and for one of only quotas if
+    /// the stored ACL has permission rules. [`Status::Forbidden`] if a client lacks `admin`; the
+    /// common administration errors.
     pub fn set_acl(&self, text: &str) -> Result<()> {
         let engine = self.cluster_engine()?;
-        AclTable::parse(text)?;
+        if AclTable::parse(text)?.is_empty() && !text.is_empty() {
+            let reason = "has no rule; to remove the ACL, run `tenure acl remove`";
+            return Err(Error::invalid("acl", reason));
+        }
         // A client's request is checked by the member that receives it.
         if let Some(member) = engine.member() {
             member.check_new_acl(text)?;

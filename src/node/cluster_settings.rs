@@ -211,8 +211,12 @@ fn read_acl_file(config: &Config) -> Result<Arc<AclTable>> {
         .map_err(|e| Error::invalid("acl_file", format_args!("{file}: {e}")))?;
     let table = AclTable::parse(&text)
         .map_err(|e| Error::new(e.status(), format!("{} ({file})", e.message())))?;
-    if table.is_empty() {
-        return Err(Error::invalid("acl_file", format_args!("{file} contains no ACL entries")));
+    if table.allows_all() {
+        let reason = format_args!(
+            "{file} contains no ACL entries that grant a permission, and would restrict nobody; \
+             add a line CLIENT PREFIX PERMISSION..."
+        );
+        return Err(Error::invalid("acl_file", reason));
     }
     Ok(Arc::new(table))
 }

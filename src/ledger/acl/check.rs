@@ -75,6 +75,7 @@ impl AclTable {
         };
         if let Op::Component(ComponentOp::Acl(AclOp::Set(text))) = &request.op {
             self.require(client, Permission::Admin, ALL)?;
+            ledger.acl().check_replacement(text)?;
             return check_no_lockout(client, text);
         }
         match &request.op {

@@ -203,6 +203,20 @@ impl AclTable {
         Ok(table)
     }
 
+    /// Checks that `text` may replace this stored ACL. A text without permission rules would lift
+    /// all its restrictions, which only the empty text asks for.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`].
+    pub(crate) fn check_replacement(&self, text: &str) -> Result<()> {
+        if self.allows_all() || text.is_empty() || !AclTable::parse(text)?.allows_all() {
+            return Ok(());
+        }
+        let reason = "has no permission rule, and would replace the whole ACL; include the rules \
+                      that `tenure acl show` prints, or first run `tenure acl remove`";
+        Err(Error::invalid("acl", reason))
+    }
+
     /// Parses previously validated text. Lines that this version cannot parse grant nothing.
     pub(super) fn parse_lenient(text: &str) -> AclTable {
         let mut table = AclTable { text: text.to_owned(), ..AclTable::default() };

@@ -309,6 +309,16 @@ def test_status_reports_whether_an_acl_applies(cluster: TlsCluster) -> None:
     set_acl(cluster, "")
 
 
+@pytest.mark.parametrize("text", ["# nothing\n", " ", "batch quota 20%"])
+def test_acl_without_a_rule_does_not_open_the_cluster(acl_cluster: TlsCluster, text: str) -> None:
+    with connect(acl_cluster, "ops") as ops, connect(acl_cluster, "reader-1") as reader:
+        for node in (ops, acl_cluster[0]):
+            with pytest.raises(tenure.InvalidArgumentError, match="acl remove"):
+                node.admin.set_acl(text)
+        with pytest.raises(tenure.ForbiddenError):
+            reader.acquire("x", timeout=LIMIT)
+
+
 async def test_asyncio(acl_cluster: TlsCluster) -> None:
     """The ACL methods work on asyncio nodes."""
     text = ACL + "asyncio * read admin"
@@ -447,6 +457,7 @@ def test_acl_file_applies_until_the_cluster_has_an_acl(tmp_path: Path) -> None:
         for text, message in (
             ("web * fly", "line 1"),
             ("# nothing\n", "no ACL entries"),
+            ("* quota 90%\n", "no ACL entries"),
             (None, "No such"),
         ):
             file.unlink(missing_ok=True)

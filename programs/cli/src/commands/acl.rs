@@ -9,12 +9,12 @@ use crate::files::InputFile;
 use crate::name::Name;
 use crate::output::notice;
 
-const NO_ACL: &str = "no ACL is set: every client has all permissions, unless the member that it \
-                      connects to has an `acl_file`";
+const NO_ACL: &str = "no ACL is set in the cluster, so each member's `acl_file` applies, such as \
+                      default.acl; a member without one gives every client all permissions";
 
 #[derive(clap::Subcommand)]
 pub enum Action {
-    /// Print the ACL
+    /// Print the ACL that is stored in the cluster
     #[command(visible_alias = "list")]
     Show,
     /// Replace the ACL
@@ -25,7 +25,9 @@ pub enum Action {
         #[arg(value_hint = clap::ValueHint::FilePath)]
         file: InputFile,
     },
-    /// Remove the ACL, including all quotas
+    /// Remove the stored ACL and its quotas, and return to the members' `acl_file`
+    ///
+    /// A member without that setting then gives every client all permissions.
     Remove,
     /// End all sessions of a client, with its locks and registrations
     ///
@@ -65,12 +67,11 @@ fn show(context: &Context) -> Result<()> {
 
 fn set(file: &InputFile, context: &Context) -> Result<()> {
     let acl = file.read_text()?;
-    // An empty ACL permits everything. An empty file is usually the output of a failed shell
+    // An empty text removes the ACL. An empty file is usually the output of a failed shell
     // pipeline, so reject it.
     if acl.trim().is_empty() {
         return Err(Error::usage(format!(
-            "cannot replace the ACL: {file} is empty; run `tenure acl remove` to give every \
-             client all permissions"
+            "cannot replace the ACL: {file} is empty; to remove the ACL, run `tenure acl remove`"
         )));
     }
     context.connect()?.set_acl(&acl)?;
