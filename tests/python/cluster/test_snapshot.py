@@ -103,6 +103,18 @@ def test_failed_save_leaves_the_file_unchanged(tmp_path):
     assert (file.read_text(), link.is_symlink()) == ("an older backup", True)
 
 
+def test_save_replaces_only_a_snapshot_or_an_empty_file(tmp_path):
+    file, address = tmp_path / "a.conf", free_address()
+    with sole_member(tmp_path / "a", address):
+        file.write_text("node_id = a\n")
+        status, error = snapshot("save", file, "--connect", address)
+        assert (status, "is not a snapshot" in error["message"]) == (1, True)
+        assert file.read_text() == "node_id = a\n"
+        file.write_text("")
+        for _ in range(2):
+            assert succeeds("save", file, "--connect", address) == succeeds("status", file)
+
+
 @pytest.mark.parametrize(
     ("damage", "expected"),
     [
@@ -256,7 +268,6 @@ until tenure status --connect 127.0.0.1:7001; do sleep 1; done
 
 TLS_BACKUP = """
 tenure cert init a
-tenure cert issue --client admin
 mkdir data
 tenure node --config certs/a.conf --data-dir data/a --listen 127.0.0.1:7001 \\
   --peers a=127.0.0.1:7001 &

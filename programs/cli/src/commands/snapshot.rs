@@ -1,8 +1,11 @@
 //! `tenure snapshot`: backs up a cluster, and restores it after all data directories are lost.
 
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
 use std::time::Duration;
 
-use tenure::base::{SystemClock, interrupt};
+use tenure::base::{Status, SystemClock, interrupt};
 use tenure::node::{RestoreOptions, SnapshotFile, SnapshotStatus, restore_snapshot};
 
 use crate::context::Context;
@@ -10,6 +13,9 @@ use crate::error::{Error, Exit, Result};
 use crate::files::{Destination, InputFile, OutputFile};
 use crate::output::align;
 use crate::time::local_time;
+
+/// This many bytes tell a snapshot from another kind of file.
+const IDENTIFYING_BYTES: u64 = 64;
 
 // The tests execute the indented commands in this help text.
 const RESTORE_PROCEDURE: &str = r#"To restore a cluster of three members:
@@ -55,7 +61,7 @@ pub enum Action {
     /// snapshot includes secrets, so saving it requires the admin permission, and only the file's
     /// owner can read the file.
     Save {
-        /// The file to create or replace atomically, or - for standard output
+        /// The file to create, a snapshot to replace atomically, or - for standard output
         #[arg(value_hint = clap::ValueHint::FilePath)]
         file: OutputFile,
     },
@@ -120,8 +126,25 @@ fn save(file: &OutputFile, context: &Context) -> Result<()> {
     let bytes = context.connect()?.snapshot()?;
     // Verify first, so that a bad snapshot never replaces a good one.
     let status = SnapshotFile::decode(&bytes)?.status();
+    if let Destination::Regular(path) = destination {
+        check_replaceable(path).map_err(failed)?;
+    }
     destination.write(&bytes).map_err(failed)?;
     print_status(&status, context)
+}
+
+/// Protects any other file, such as settings or a key, whose name was typed by mistake.
+fn check_replaceable(path: &Path) -> io::Result<()> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    match SnapshotFile::read(file.take(IDENTIFYING_BYTES), path.display()) {
+        Err(error) if error.status() == Status::DataForeign => {
+            Err(io::Error::other("it exists and is not a snapshot; choose another name"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn print_status(status: &SnapshotStatus, context: &Context) -> Result<()> {
