@@ -16,6 +16,9 @@ pub(super) enum Lexeme {
     Symbol(char),
 }
 
+/// The end of a line, outside of strings and block comments.
+pub(super) const LINE_BREAK: Lexeme = Lexeme::Symbol('\n');
+
 /// A token and its byte offset in the statement.
 pub(super) type SpannedLexeme = (usize, Lexeme);
 
@@ -35,13 +38,23 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<SpannedLexeme>, StatementError>
             format!("the statement is {} bytes long; the limit is {STATEMENT_MAX}", text.len()),
         ));
     }
+    let mut tokens = scan(text)?;
+    tokens.retain(|(_, lexeme)| *lexeme != LINE_BREAK);
+    Ok(tokens)
+}
+
+/// Like [`tokenize`], but for a text of any length, and keeps each [`LINE_BREAK`].
+pub(super) fn scan(text: &str) -> Result<Vec<SpannedLexeme>, StatementError> {
     let (mut tokens, mut at) = (Vec::new(), 0);
     while let Some(c) = text[at..].chars().next() {
         let rest = &text[at..];
-        if c.is_whitespace() {
+        if matches!(c, '\n' | '\r') {
+            tokens.push((at, LINE_BREAK));
+            at += 1;
+        } else if c.is_whitespace() {
             at += c.len_utf8();
         } else if rest.starts_with("--") {
-            at += rest.find('\n').unwrap_or(rest.len());
+            at += rest.find(['\n', '\r']).unwrap_or(rest.len());
         } else if let Some(content) = rest.strip_prefix("/*") {
             let end = content.find("*/").ok_or_else(|| syntax_error(at, "unterminated comment"))?;
             at += end + 4;

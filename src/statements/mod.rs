@@ -7,6 +7,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `lexer`, `parser`, `statement` | parse text into a [`Statement`] |
+//! | `script` | splits a script into statements |
 //! | `table` | table names, columns and types |
 //! | `rows` | table contents |
 //! | `parameters` | session parameters (`SET`) |
@@ -21,12 +22,14 @@ mod lexer;
 mod parameters;
 mod parser;
 mod rows;
+mod script;
 mod sqlstate;
 mod statement;
 mod table;
 
 pub use definitions::TransactionState;
 pub use parameters::SessionParameter;
+pub use script::{ScriptStatement, is_terminated, parse_script};
 pub use sqlstate::{SqlState, StatementError};
 pub use statement::{
     AdminStatement, Definition, DefinitionAction, NamedLock, Parameter, RoutingKey, RowFilter,

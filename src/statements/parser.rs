@@ -1,8 +1,9 @@
 //! Hand-written parser for [`Statement`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::lexer::{Lexeme, SpannedLexeme, tokenize};
+use super::lexer::{LINE_BREAK, Lexeme, SpannedLexeme, tokenize};
 use super::parameters::SessionParameter;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{
@@ -13,7 +14,7 @@ use super::table::Table;
 use crate::base::suggestions::did_you_mean;
 use crate::replication::ReadLevel;
 
-/// Leading keywords of all statements, for spelling suggestions.
+/// Leading keywords of all statements.
 const VERBS: &[&str] = &[
     "ABORT",
     "ALTER",
@@ -47,11 +48,14 @@ const DEFINITION_WAIT_MAX_S: u64 = 3_600;
 
 type Parsed<T> = Result<T, StatementError>;
 
-struct Parser {
+pub(super) struct Parser {
     lexemes: Vec<SpannedLexeme>,
     next: usize,
     /// Statement length, in bytes.
     length: usize,
+    /// In a script: for the index of each lexeme that starts a line, the offset at which the
+    /// previous lexeme's line ends.
+    line_breaks: BTreeMap<usize, usize>,
 }
 
 /// Parses one statement, with an optional trailing semicolon.
@@ -61,20 +65,54 @@ struct Parser {
 /// [`SqlState::UndefinedObject`], [`SqlState::InvalidParameterValue`] and
 /// [`SqlState::FeatureNotSupported`].
 pub(super) fn parse(text: &str) -> Parsed<Statement> {
-    let mut parser = Parser { lexemes: tokenize(text)?, next: 0, length: text.len() };
+    let (lexemes, line_breaks) = (tokenize(text)?, BTreeMap::new());
+    let mut parser = Parser { lexemes, next: 0, length: text.len(), line_breaks };
     let statement = parser.statement()?;
     while parser.eat_symbol(';') {}
     match parser.peek() {
         None => Ok(statement),
-        Some(_) => {
-            let (at, token) = parser.current();
-            let text = format!("unexpected {token:?} at byte {at}");
-            Err(StatementError::new(SqlState::SyntaxError, text))
-        }
+        Some(_) => Err(parser.surplus()),
     }
 }
 
 impl Parser {
+    /// Creates a parser for the output of [`super::lexer::scan`].
+    pub(super) fn for_script(scanned: Vec<SpannedLexeme>, length: usize) -> Parser {
+        let (mut lexemes, mut line_breaks) = (Vec::new(), BTreeMap::new());
+        for (at, lexeme) in scanned {
+            if lexeme == LINE_BREAK {
+                line_breaks.entry(lexemes.len()).or_insert(at);
+            } else {
+                lexemes.push((at, lexeme));
+            }
+        }
+        Parser { lexemes, next: 0, length, line_breaks }
+    }
+
+    /// Returns the offset of the script's next statement, if there is one.
+    pub(super) fn skip_semicolons(&mut self) -> Option<usize> {
+        while self.eat_symbol(';') {}
+        self.lexemes.get(self.next).map(|(at, _)| *at)
+    }
+
+    /// Parses the script's next statement, and returns it with the offset of its end.
+    pub(super) fn script_statement(&mut self) -> Parsed<(Statement, usize)> {
+        self.line_breaks.remove(&self.next);
+        let statement = self.statement()?;
+        let end = match (self.line_breaks.get(&self.next), self.lexemes.get(self.next)) {
+            (Some(at), _) | (None, Some((at, Lexeme::Symbol(';')))) => *at,
+            (None, None) => self.length,
+            (None, Some(_)) => return Err(self.surplus()),
+        };
+        Ok((statement, end))
+    }
+
+    /// Returns the error for a token after the end of a statement.
+    fn surplus(&self) -> StatementError {
+        let (at, token) = self.current();
+        StatementError::new(SqlState::SyntaxError, format!("unexpected {token:?} at byte {at}"))
+    }
+
     fn peek(&self) -> Option<&Lexeme> {
         self.lexemes.get(self.next).map(|(_, lexeme)| lexeme)
     }
@@ -123,6 +161,13 @@ impl Parser {
     /// Consumes a word or a string literal, preserving case.
     fn bytes(&mut self, expected: &str) -> Parsed<Vec<u8>> {
         let bytes = match self.peek() {
+            // If a line lacks its last name, the next line's statement must not supply it.
+            Some(Lexeme::Word(word))
+                if self.line_breaks.contains_key(&self.next)
+                    && VERBS.iter().any(|verb| word.eq_ignore_ascii_case(verb)) =>
+            {
+                return Err(self.unexpected(expected));
+            }
             Some(Lexeme::Word(word)) => word.clone().into_bytes(),
             Some(Lexeme::Text(text)) => text.clone(),
             Some(Lexeme::Symbol(_)) | None => return Err(self.unexpected(expected)),

@@ -60,6 +60,59 @@ fn code(text: &str) -> &'static str {
     parser::parse(text).unwrap_err().sqlstate.code()
 }
 
+/// Returns the statements of a script, as they are executed.
+fn executed(script: &str) -> Vec<Statement> {
+    let parsed = parse_script(script).unwrap_or_else(|error| panic!("{script:?}: {error:?}"));
+    parsed.iter().map(|step| parser::parse(step.text).unwrap()).collect()
+}
+
+#[test]
+fn script_keeps_any_two_statements_apart() {
+    for first in STATEMENTS {
+        for second in STATEMENTS {
+            let expected = [first, second].map(|text| parser::parse(text).unwrap());
+            for separator in ["\n", "\r", "\r\n\r\n", "\n;", " -- a; b\n", "\n/* a;\nb */ "] {
+                assert_eq!(executed(&format!("{first}{separator}{second}")), expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn statement_of_a_script_may_break_before_any_token() {
+    for text in STATEMENTS.iter().chain([&CREATE_SCHEDULE]) {
+        for (at, _) in tokenize(text).unwrap() {
+            let script = format!("{}\n\n  -- next\n{}", &text[..at], &text[at..]);
+            assert_eq!(executed(&script), [parser::parse(text).unwrap()], "{script:?}");
+        }
+    }
+}
+
+#[test]
+fn mistake_anywhere_rejects_the_whole_script() {
+    for mistake in [
+        "DRY RUN",
+        "DECOMMISSION NODE a\nDRYRUN",
+        "DECOMMISSION NODE a\nDRY",
+        "DECOMMISSION NODE a REBALANCE",
+        "DROP TABLE\nCOMMIT",
+        "SHOW LOKS",
+        "CREATE SCHEDULE a AS '{'",
+    ] {
+        let failed = parse_script(&format!("REBALANCE;\n{mistake}")).unwrap_err();
+        let message = failed.error.message();
+        assert!(message.starts_with("line 2: ") || message.starts_with("line 3: "), "{message}");
+    }
+}
+
+#[test]
+fn only_a_real_semicolon_terminates_typed_input() {
+    assert!(is_terminated("REBALANCE; -- now\n"));
+    for text in ["", "REBALANCE -- now;\n", "DRAIN NODE 'a;\n", "BEGIN; REBALANCE\n"] {
+        assert!(!is_terminated(text), "{text:?}");
+    }
+}
+
 #[test]
 fn truncated_statement_is_a_syntax_error() {
     for text in STATEMENTS {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pty
 import signal
 import subprocess
 import threading
@@ -51,21 +52,53 @@ def test_statement_needs_no_shell_quotes(member):
     wait_until(lambda: "healthy" in show_members())
 
 
-def test_stdin_lines_are_executed_in_order(member):
+def objects(node):
+    return {row["name"]: row["payload"] for row in node.admin.execute("SHOW OBJECTS").dicts()}
+
+
+def test_statements_of_a_script_may_span_or_share_lines(member):
     node, address = member
-    create = "-- of the shop\n\nCREATE COLLECTION orders AS 'a;b';\n  -- indexes\n"
+    script = """-- of the shop
+
+        CREATE COLLECTION orders AS 'a;
+        b'
+        CREATE INDEX by_day ON orders AS 'c'; CREATE COLLECTION bills
+          AS 'd'
+        DROP COLLECTION orders
+          -- with its index
+          CASCADE
+        DROP COLLECTION missing
+        DROP COLLECTION bills
+    """
     command = start_exec(address)
-    out, err = command.communicate(create + "DORP COLLECTION orders;\nSHOW MEMBERS\n", LIMIT)
-    assert (command.returncode, out) == (64, "CREATE\n")
-    assert "stopped at this statement: DORP COLLECTION orders;" in err
-    assert [row["payload"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["a;b"]
+    out, err = command.communicate(script, LIMIT)
+    assert (command.returncode, out) == (1, "CREATE\nCREATE\nCREATE\nDROP\n")
+    assert "stopped at this statement: DROP COLLECTION missing\n" in err
+    assert objects(node) == {"bills": "d"}
 
 
-def test_signal_interrupts_the_wait_for_input(member):
-    with start_exec(member[1]) as command:
-        print("BEGIN", file=command.stdin, flush=True)
-        assert command.stdout.readline() == "BEGIN\n"
-        command.terminate()
+@pytest.mark.parametrize("rest", ["DORP COLLECTION a", "DRY RUN", "DROP COLLECTION 'a", "BEGIN"])
+def test_script_with_a_mistake_executes_nothing(member, rest):
+    node, address = member
+    create = "CREATE COLLECTION a AS 'a'"
+    piped = start_exec(address)
+    assert piped.communicate(f"{create}\n{rest}\n", LIMIT)[0] == ""
+    assert piped.returncode == run_exec(address, create, rest).returncode != 0
+    assert objects(node) == {}
+
+
+def test_terminal_executes_at_each_semicolon_until_a_signal(member):
+    ours, theirs = pty.openpty()
+    with (
+        open(ours, "w") as keyboard,
+        open(theirs) as terminal,
+        start("exec", "--connect", member[1], *LONG_TIMEOUTS, stdin=terminal) as command,
+    ):
+        try:
+            print("BEGIN\nREAD ONLY;\nSHOW transaction_read_only;", file=keyboard, flush=True)
+            assert [command.stdout.readline() for _ in range(3)][::2] == ["BEGIN\n", "on\n"]
+        finally:
+            command.terminate()
         assert command.wait(LIMIT) == -signal.SIGTERM
 
 

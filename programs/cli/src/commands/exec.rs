@@ -1,5 +1,6 @@
 //! `tenure exec`: executes administrative statements.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -8,11 +9,14 @@ use std::{iter, thread};
 use serde_json::{Map, Value, json};
 use tenure::base::{Status, interrupt};
 use tenure::node::Node;
-use tenure::statements::{Column, SqlValue, StatementResult, Statements};
+use tenure::statements::{
+    Column, ScriptStatement, SqlValue, Statement, StatementResult, Statements, is_terminated,
+    parse_script,
+};
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
-use crate::files::claim_stdin;
+use crate::files::{InputFile, claim_stdin};
 use crate::name::Name;
 use crate::output::{Output, notice};
 use crate::{signals, time};
@@ -27,7 +31,9 @@ const NAME_COLUMNS: [&str; 7] =
     ["id", "key", "lease_key", "metadata", "name", "parent", "schedule"];
 
 const DETAILS: &str = "\
-Execution stops at the first error. Examples:
+A statement ends at a semicolon, or at the end of a line if the next line does
+not continue it. All statements are parsed before the first is executed, and
+execution stops at the first error. Examples:
   tenure exec 'SHOW LOCKS'
   tenure exec \"SHOW WAITERS LIKE 'orders/%'\"
   tenure exec 'DRAIN NODE db-1'";
@@ -35,7 +41,7 @@ Execution stops at the first error. Examples:
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
 pub struct Args {
-    /// One statement per argument [default: one per line of standard input]
+    /// One or more whole statements per argument [default: standard input]
     #[arg(value_name = "STATEMENT")]
     statements: Vec<String>,
 }
@@ -43,32 +49,59 @@ pub struct Args {
 pub fn run(args: Args, context: &Context) -> Result<Exit> {
     let client = context.connect()?;
     let session = Statements::new(&client);
-    let statements = join_unquoted(args.statements);
-    let is_script = statements.len() != 1;
-    let execute = |text: Result<String>| {
-        let text = text?;
-        signals::check()?;
-        let result = execute_reporting_lag(&client, &session, &text).inspect_err(|_| {
-            if signals::check().is_err() {
-                notice("interrupted: the statement may still take effect; check SHOW CHANGES");
-            } else if is_script {
-                notice(format_args!("stopped at this statement: {}", text.trim()));
-            }
-        })?;
-        print(&result, &context.out)
+    let execute = |script: &[ScriptStatement<'_>]| {
+        script.iter().try_for_each(|ScriptStatement { text, .. }| {
+            signals::check()?;
+            let result = execute_reporting_lag(&client, &session, text).inspect_err(|_| {
+                if signals::check().is_err() {
+                    notice("interrupted: the statement may still take effect; check SHOW CHANGES");
+                } else if script.len() > 1 {
+                    let first_line = text.lines().next().unwrap_or_default();
+                    notice(format_args!("stopped at this statement: {first_line:.100}"));
+                }
+            })?;
+            print(&result, &context.out)
+        })
     };
-    if statements.is_empty() {
-        input_lines()?.try_for_each(execute)?;
+    if args.statements.is_empty() && io::stdin().is_terminal() {
+        typed_scripts()?.try_for_each(|script| execute(&parse(&script?)?))?;
+        return match session.transaction_state() {
+            None => Ok(Exit::SUCCESS),
+            Some(_) => Err(missing_commit("its statements were discarded")),
+        };
+    }
+    let texts = if args.statements.is_empty() {
+        let script = || [InputFile::from(OsString::from("-")).read_text()];
+        in_background(script)?.collect::<Result<_>>()?
+    } else if args.statements.iter().any(|argument| argument.trim().is_empty()) {
+        return Err(Error::usage("cannot execute an empty argument; expected a statement"));
     } else {
-        statements.into_iter().map(Ok).try_for_each(execute)?;
+        join_unquoted(args.statements)
+    };
+    let script = texts.iter().map(|text| parse(text)).collect::<Result<Vec<_>>>()?.concat();
+    if ends_in_transaction(&script) {
+        return Err(missing_commit("nothing was executed"));
     }
-    match session.transaction_state() {
-        None => Ok(Exit::SUCCESS),
-        Some(_) => Err(Error::failed(
-            "transaction",
-            "cannot apply the transaction: COMMIT is missing, so its statements were discarded",
-        )),
-    }
+    execute(&script)?;
+    Ok(Exit::SUCCESS)
+}
+
+fn parse(script: &str) -> Result<Vec<ScriptStatement<'_>>> {
+    parse_script(script).map_err(|error| Error::Library(error.into()))
+}
+
+fn ends_in_transaction(script: &[ScriptStatement<'_>]) -> bool {
+    let opens = |step: &ScriptStatement<'_>| match step.statement {
+        Statement::Begin { .. } => Some(true),
+        Statement::Commit | Statement::Rollback => Some(false),
+        _ => None,
+    };
+    script.iter().rev().find_map(opens) == Some(true)
+}
+
+fn missing_commit(effect: &str) -> Error {
+    let message = format!("cannot apply the transaction: COMMIT is missing, so {effect}");
+    Error::failed("transaction", message)
 }
 
 /// Joins the arguments into one statement if the user omitted the quotes, as in `tenure exec SHOW
@@ -81,24 +114,41 @@ fn join_unquoted(arguments: Vec<String>) -> Vec<String> {
     if arguments.first().is_some_and(is_keyword) { vec![arguments.join(" ")] } else { arguments }
 }
 
-/// Returns the lines of standard input, without blank lines and comments.
-fn input_lines() -> Result<impl Iterator<Item = Result<String>>> {
+/// Returns what is typed at the terminal, up to each line that ends with a semicolon. Without one,
+/// the next line could still change the statement.
+fn typed_scripts() -> Result<impl Iterator<Item = Result<String>>> {
     claim_stdin()?;
-    if io::stdin().is_terminal() {
-        notice("enter one statement per line; press Ctrl-D to exit");
-    }
-    let failed = |error: io::Error| Error::io("read standard input", &error);
-    // A read cannot be interrupted, so a separate thread reads the input.
-    let (sender, lines) = mpsc::sync_channel(0);
-    let read = move || io::stdin().lines().try_for_each(|line| sender.send(line));
-    thread::Builder::new().spawn(read).map_err(failed)?;
-    let next = move || match interrupt::receive(&lines) {
-        Ok(line) => Some(line.map_err(failed)),
+    notice("end each statement with a semicolon; press Ctrl-D to exit");
+    let mut lines = in_background(|| io::stdin().lines().map(|line| line.map_err(read_error)))?;
+    Ok(iter::from_fn(move || {
+        let mut script = String::new();
+        while !is_terminated(&script) {
+            match lines.next() {
+                Some(Ok(line)) => script += &(line + "\n"),
+                None => return (!script.is_empty()).then_some(Ok(script)),
+                failure => return failure,
+            }
+        }
+        Some(Ok(script))
+    }))
+}
+
+/// Reads standard input in another thread, because a signal cannot interrupt a read.
+fn in_background<I: IntoIterator<Item = Result<String>>>(
+    read: impl FnOnce() -> I + Send + 'static,
+) -> Result<impl Iterator<Item = Result<String>>> {
+    let (sender, texts) = mpsc::sync_channel(0);
+    let send = move || read().into_iter().all(|text| sender.send(text).is_ok());
+    thread::Builder::new().spawn(send).map_err(read_error)?;
+    Ok(iter::from_fn(move || match interrupt::receive(&texts) {
+        Ok(text) => Some(text),
         Err(error) if error.status() == Status::Closed => None,
         Err(_) => Some(Err(Error::Interrupted)),
-    };
-    let is_blank = |line: &String| line.trim().is_empty() || line.trim_start().starts_with("--");
-    Ok(iter::from_fn(next).filter(move |line| !line.as_ref().is_ok_and(is_blank)))
+    }))
+}
+
+fn read_error(error: io::Error) -> Error {
+    Error::io("read standard input", &error)
 }
 
 fn execute_reporting_lag(node: &Node, session: &Statements, text: &str) -> Result<StatementResult> {

@@ -257,6 +257,15 @@ impl<'s> Session<'s> {
             .map(Arc::new)
     }
 
+    fn prepare_simple(&self, text: &str) -> Result<Arc<Statement>> {
+        let statement = self.prepare(text, &[])?;
+        if !statement.parameters().is_empty() {
+            let message = "cannot execute statement: a simple query has no parameters";
+            return Err(SqlError::new("42P02", message));
+        }
+        Ok(statement)
+    }
+
     /// Executes the statements of a `Query` message. If the message has several statements, the
     /// first DDL statement outside a transaction block opens an implicit block. That block lasts
     /// until `COMMIT`, `ROLLBACK` or the end of the message.
@@ -266,6 +275,11 @@ impl<'s> Session<'s> {
         let texts = self.split(text)?;
         if texts.is_empty() {
             return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new()));
+        }
+        // As in PostgreSQL, a syntax error anywhere executes nothing. The plans are not kept,
+        // because together they could be large.
+        if texts.len() > 1 {
+            texts.iter().try_for_each(|text| self.prepare_simple(text).map(drop))?;
         }
         let mut is_implicit = false;
         let outcome = texts.iter().try_for_each(|text| {
@@ -279,11 +293,7 @@ impl<'s> Session<'s> {
                 "BEGIN" | "START" if is_implicit => unsupported("BEGIN after DDL in one query")?,
                 _ => {}
             }
-            let statement = self.prepare(text, &[])?;
-            if !statement.parameters().is_empty() {
-                let message = "cannot execute statement: a simple query has no parameters";
-                return Err(SqlError::new("42P02", message).into());
-            }
+            let statement = self.prepare_simple(text)?;
             let fields = values::fields(statement.columns(), &[])?;
             if !fields.is_empty() {
                 self.send(description(&fields))?;
