@@ -63,19 +63,26 @@ _ENTER = """\
 _ROWS = """
 CREATE OR REPLACE FUNCTION tenure_private.rows(name text) RETURNS SETOF record
 LANGUAGE plpython3u SECURITY DEFINER SET search_path = pg_catalog AS $tenure$
-{enter}  return GD["tenure"].rows(name)
+{enter}  found = plpy.execute("SELECT current_setting('tenure.row_prefix', true) AS prefix")
+  return GD["tenure"].rows(name, found[0]["prefix"] or "")
 $tenure$;
 """
 
 # Creates a view and a function for one table. The function returns the view's row type instead of
 # listing the columns. An upgrade may add columns. PostgreSQL allows new columns when a view is
 # replaced, but not when a function that lists its columns is replaced.
+#
+# The function reads the view with its caller's privileges, so the grants on the view apply to both.
+# It passes the prefix in a parameter, which its `SET` clause restores when it returns.
 _TABLE = """
 CREATE OR REPLACE VIEW tenure.{name} AS
   SELECT * FROM tenure_private.rows('{name}') AS ({columns});
 CREATE OR REPLACE FUNCTION tenure.{name}(prefix text DEFAULT '') RETURNS SETOF tenure.{name}
-LANGUAGE plpython3u SECURITY DEFINER SET search_path = pg_catalog AS $tenure$
-{enter}  return GD["tenure"].rows("{name}", prefix)
+LANGUAGE plpgsql SECURITY INVOKER SET tenure.row_prefix = '' AS $tenure$
+BEGIN
+  PERFORM pg_catalog.set_config('tenure.row_prefix', prefix, true);
+  RETURN QUERY SELECT * FROM tenure.{name};
+END
 $tenure$;
 COMMENT ON VIEW tenure.{name} IS {text};
 {comments}"""
@@ -103,6 +110,8 @@ def script(settings: Mapping[str, str]) -> str:
     """
     parts = [_HEAD]
     stored = {**settings, "python_path": str(Path(tenure.__file__).resolve().parent.parent)}
+    # This secret admits a member, and a client has no use for it.
+    stored.pop("join_token", None)
     for name, value in stored.items():
         row = f"{_quoted(name)}, {_quoted(value)}"
         parts.append(f"INSERT INTO tenure_private.settings VALUES ({row});\n")  # noqa: S608
@@ -116,7 +125,6 @@ def script(settings: Mapping[str, str]) -> str:
             _TABLE.format(
                 name=name,
                 columns=", ".join(f"{column} {type_}" for column, type_, _ in columns),
-                enter=_ENTER,
                 text=_quoted(text),
                 comments=comments,
             )

@@ -11,7 +11,7 @@ import tenure
 from certs import TlsCluster
 from docpages import examples
 from shell import LONG_TIMEOUTS
-from tenure import sql
+from tenure import _core, sql
 from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("sql")
@@ -36,7 +36,8 @@ def cluster(tmp_path):
 
 @pytest.mark.suite("unit")
 def test_script_defines_every_view():
-    text = sql.script({"connect": "it's:1"})
+    text = sql.script({"connect": "it's:1", "join_token": "secret"})
+    assert "secret'" not in text
     assert "('connect', 'it''s:1')" in text
     for table in ("locks", "members", "ranges", "waiters"):
         assert f"CREATE OR REPLACE VIEW tenure.{table} AS" in text
@@ -94,6 +95,24 @@ def test_tenure_sql_in_postgresql(server, cluster):
     failed = server.psql("SELECT tenure.execute('DRIAN NODE a')")
     assert failed.returncode != 0
     assert failed.stderr.startswith("ERROR:  plpy.Error: unknown statement"), failed.stderr
+
+
+def test_every_function_requires_the_grant_on_its_view(server, member):
+    node, address = member
+    server.install("--connect", address, *LONG_TIMEOUTS)
+    grants = "GRANT USAGE ON SCHEMA tenure TO guest; GRANT SELECT ON tenure.locks TO guest"
+    assert server.psql("CREATE ROLE guest", grants).returncode == 0
+    calls = [f"tenure.{name}()" for name, *_ in _core.tables() if name != "locks"]
+    calls += ["tenure.execute('SHOW MEMBERS')", "tenure_private.rows('members') AS (name text)"]
+    for call in calls:
+        denied = server.psql("SET ROLE guest", f"SELECT * FROM {call}")
+        assert "permission denied" in denied.stderr, call
+    with node.lock("a/1", timeout=LIMIT), node.lock("b/1", timeout=LIMIT):
+        # The prefix must not affect another read in the same statement.
+        counts = [f"(SELECT count(*) FROM tenure.{name})" for name in ("locks('a/%')", "locks")]
+        output = (r"\pset format unaligned", r"\pset tuples_only")
+        result = server.psql(*output, "SET ROLE guest", f"SELECT {', '.join(counts)}")
+    assert result.stdout.splitlines()[-1:] == ["1|2"], result.stderr
 
 
 def test_rerunning_the_script_keeps_grants_and_views(server, tmp_path):
