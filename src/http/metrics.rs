@@ -13,6 +13,7 @@ use super::access::Audience;
 use crate::base::histogram::DurationSummary;
 use crate::base::platform;
 use crate::gate::GatePhase;
+use crate::node::gate::group_of_gate;
 use crate::node::reports::reported::{ReportedGate, ReportedNode, ReportedStatus};
 use crate::node::{ClusterRole, EngineKind, Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
@@ -31,9 +32,14 @@ type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
 const PUBLIC_LABELS: [&str; 10] =
     ["gate", "id", "member", "name", "node", "peer", "reason", "state", "subject", "version"];
 
+fn is_public((name, value): &(&str, String)) -> bool {
+    // The gate of a replica is named after its group.
+    PUBLIC_LABELS.contains(name) && !(*name == "gate" && group_of_gate(value).is_some())
+}
+
 /// Removes the samples that have a private label.
 fn redact<T>(series: &mut Series<T>) {
-    series.retain(|(labels, _)| labels.iter().all(|(name, _)| PUBLIC_LABELS.contains(name)));
+    series.retain(|(labels, _)| labels.iter().all(is_public));
     // An alert must still fire, so keep its sample and clear only the `subject` label.
     let labels = series.iter_mut().flat_map(|(labels, _)| labels);
     labels.filter(|(name, _)| *name == "subject").for_each(|(_, value)| value.clear());

@@ -16,6 +16,7 @@ import rawwire as wire
 import tenure
 from certs import TlsCluster
 from cluster import PATIENT, free_address
+from idlehost import IdleHost
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -102,6 +103,19 @@ def test_local_user_needs_the_token_for_the_status(
         for target in ("/", "/health/live", "/health/ready", "/metrics"):
             status, body = get(cluster.ops, target)
             assert (status, "pay/" in body) == (200, False), target
+
+
+def test_server_names_its_group_only_to_a_scrape_with_the_token(cluster: GuardedCluster) -> None:
+    ops, token = free_address(), cluster.root / "ops.token"
+    settings = {"ops_listen": ops, "ops_token_file": token, **cluster.ca.client("admin")}
+    with tenure.connect(cluster.addresses, node_id="admin", **PATIENT, **settings) as server:
+        replica = server.replica("payroll", IdleHost(), address="admin:1")
+        replica.start()
+        gate = server.gate("own")
+        wait_until(lambda: 'gate="g/payroll"' in get(ops, "/metrics", TOKEN)[1], "the gate exists")
+        public = get(ops, "/metrics")[1]
+        assert ("payroll" in public, 'gate="own"' in public) == (False, True)
+        gate.close()
 
 
 def test_read_token_shows_the_status_but_cannot_drain(tmp_path: Path) -> None:
