@@ -16,7 +16,7 @@ scripts/progress.sh cargo build --locked --manifest-path tests/fuzz/Cargo.toml -
 program=$CARGO_TARGET_DIR/$host/debug/tenure-fuzz
 targets=("$@")
 if [ ${#targets[@]} = 0 ]; then
-  mapfile -t targets < <(sed -n '/TARGETS/,/^];/s/.*name: "\([a-z_]*\)".*/\1/p' src/fuzz.rs)
+  mapfile -t targets < <(sed -n '/TARGETS/,/^];/s/.*name: "\([a-z_]*\)".*/\1/p' src/testing/fuzz.rs)
   targets+=(calls sql resp)
 fi
 # Unoptimized, a valid conversation can take several seconds.

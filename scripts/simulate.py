@@ -2,7 +2,7 @@
 
 Each runs a fixed number of seeds, which are the same on every machine, or for a given time.
 Prints the seeds of each simulator, and a command that replays each failure. The exit status is 1 if
-a seed has failed. src/sweep.rs is the other half.
+a seed has failed. src/testing/sweep.rs is the other half.
 """
 
 from __future__ import annotations

@@ -63,9 +63,6 @@ pub(crate) mod consensus;
 #[doc(hidden)]
 pub mod engine;
 pub mod fence;
-#[cfg(any(test, tenure_fuzz))]
-#[doc(hidden)]
-pub mod fuzz;
 #[doc(hidden)]
 pub mod gate;
 #[cfg(feature = "cluster")]
@@ -95,12 +92,14 @@ pub mod statements;
 pub mod status;
 #[doc(hidden)]
 pub mod store;
-#[cfg(test)]
-mod sweep;
+#[cfg(any(test, tenure_fuzz))]
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
 mod tests;
+
 #[cfg(test)]
-mod waiting;
+use testing::{sweep, waiting};
 
 #[doc(inline)]
 pub use self::{

@@ -3,8 +3,6 @@
 
 #[cfg(feature = "cluster")]
 pub(crate) mod account;
-#[cfg(test)]
-pub(crate) mod captured_log;
 pub mod change_feed;
 pub mod clock;
 pub mod close_on_fork;
@@ -33,16 +31,14 @@ pub(crate) mod rejections;
 pub mod response_reader;
 pub mod rng;
 pub mod secret_file;
-#[cfg(test)]
-pub(crate) mod simulated_machine;
-#[cfg(test)]
-pub(crate) mod simulated_thread;
 pub mod status;
 pub mod suggestions;
 pub mod sync;
 pub mod tagged;
 #[cfg(feature = "cluster")]
 pub(crate) mod task;
+#[cfg(test)]
+pub(crate) mod testing;
 pub mod text;
 pub mod thread;
 pub mod time;
@@ -61,6 +57,8 @@ pub use ledger_limit::LedgerLimit;
 pub use level::FeatureLevel;
 pub use rng::{Rng, SeededRng, SystemRng};
 pub use status::Status;
+#[cfg(test)]
+pub(crate) use testing::{captured_log, simulated_machine, simulated_thread};
 pub use time::{LedgerTime, LocalTime};
 pub(crate) use tree::CollectTree;
 pub use wire_error::WireError;

@@ -20,13 +20,10 @@ mod node;
 mod options;
 mod proposals;
 mod runtime;
-#[cfg(test)]
-#[allow(clippy::panic)]
-mod simulated;
-#[cfg(test)]
-mod simulated_watch;
 mod state_machine;
 mod steps;
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -40,11 +37,11 @@ pub(crate) use transport::wire::{encode_join_request, failure, fuzz_message, sam
 #[cfg(test)]
 pub(crate) use change::{is_command, sample_commands};
 #[cfg(test)]
-pub(crate) use log::inspection::{
+pub(crate) use log::testing::inspection::{
     LogView, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition, ObservedVote,
 };
 #[cfg(test)]
-pub(crate) use simulated::MachineObserver;
+pub(crate) use testing::simulated::MachineObserver;
 #[cfg(test)]
 pub(crate) use tests::recovery::survivor_of_three;
 

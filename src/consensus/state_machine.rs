@@ -203,7 +203,7 @@ impl LedgerStateMachine {
     fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> Result<usize> {
         let at = RaftPosition::from(entry.log_id);
         #[cfg(test)]
-        super::simulated::on_apply(&entry);
+        super::testing::simulated::on_apply(&entry);
         let (start, mut outcomes, mut bytes) = (now(), Vec::new(), Bytes::new());
         {
             let mut live = self.shared.live();
@@ -319,7 +319,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         });
         let (state, bytes) = saved.await.map_err(|e| to_io_error(&e))?;
         #[cfg(test)]
-        super::simulated::on_install(&state);
+        super::testing::simulated::on_install(&state);
         let state = *state;
         let replaced = {
             let mut live = self.shared.live();

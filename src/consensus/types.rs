@@ -149,7 +149,7 @@ impl RaftTypeConfig for TypeConfig {
     #[cfg(not(test))]
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     #[cfg(test)]
-    type AsyncRuntime = super::simulated::SimulatedRuntime;
+    type AsyncRuntime = super::testing::simulated::SimulatedRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where

@@ -7,8 +7,6 @@ mod backend;
 mod calls;
 #[cfg(feature = "cluster")]
 mod cluster;
-#[cfg(any(test, tenure_fuzz))]
-pub(crate) mod conversation;
 #[cfg(feature = "cluster")]
 mod data_dir;
 mod delivery;
@@ -25,6 +23,8 @@ mod recovery;
 mod remote;
 #[cfg(feature = "cluster")]
 mod restore;
+#[cfg(any(test, tenure_fuzz))]
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod watches;

@@ -11,8 +11,6 @@
 mod acl;
 mod admission;
 mod bounds;
-#[cfg(any(test, tenure_fuzz, tenure_cost))]
-mod bounds_probe;
 mod budget;
 pub mod catalog;
 mod claims;
@@ -45,14 +43,13 @@ mod reads;
 mod recovery;
 mod rejection;
 pub mod replication;
-#[cfg(any(test, tenure_cost))]
-#[cfg_attr(test, allow(clippy::unwrap_used, dead_code))]
-pub(crate) mod samples;
 pub mod schedules;
 mod sessions;
 mod snapshot;
 mod state;
 mod summary;
+#[cfg(any(test, tenure_fuzz, tenure_cost))]
+pub(crate) mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
@@ -70,8 +67,6 @@ pub use bounds::{
     CRON_MAX, ENTRY_MAX, HOLDERS_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, OPERATION_MAX,
     REQUEST_NAMES_MAX, RETRY_ON_MAX, TEXT_MAX,
 };
-#[cfg(any(test, tenure_fuzz, tenure_cost))]
-pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub(crate) use claims::check_tick;
 pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
 pub use clock::Stamp;
@@ -103,6 +98,8 @@ pub use snapshot::Restore;
 pub(crate) use state::RECORDED_ENTRIES;
 pub use state::{Ledger, LogId};
 pub use summary::LedgerSummary;
+#[cfg(any(test, tenure_fuzz, tenure_cost))]
+pub(crate) use testing::bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub use view::{
     BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,
     LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant, SessionInfo, WaiterView,

@@ -18,7 +18,7 @@
 //! | `servers` | a second endpoint, for connections between database servers |
 //! | `datagram`, `seal` | datagram transport and encryption |
 //! | `transport`, `socket` | byte streams over TCP or a simulated network |
-//! | `simulated_network` | in-memory network with injected loss, delay and partitions |
+//! | `testing` | in-memory network with injected loss, delay and partitions |
 //!
 //! The *dialler* of a connection is the side that opened it, and the *acceptor* is the other side.
 //! Each side identifies itself with a [`Hello`]. The hello includes the cluster's incarnation.
@@ -46,8 +46,6 @@ mod protocol_check;
 mod seal;
 mod secret;
 mod servers;
-#[cfg(test)]
-pub mod simulated_network;
 mod socket;
 mod tls;
 mod transport;
@@ -94,6 +92,8 @@ pub use peer_certificates::ClientCertificate;
 pub use seal::{DatagramSealer, ENVELOPE};
 pub use secret::Secret;
 pub use socket::TcpOptions;
+#[cfg(test)]
+pub(crate) use testing::simulated_network;
 pub use tls::{Tls, TlsFiles, TlsOwner, certified_name, parse_private_key};
 pub use transport::{Duplex, InputWatch, Tcp, Transport, TransportListener};
 pub(crate) use trust::EXPIRY_WARNING_S;
@@ -738,6 +738,8 @@ async fn start_handshake(
     tokio::task::yield_now().await;
 }
 
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 pub(crate) mod tests;

@@ -38,7 +38,7 @@ pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, M
 pub use command::{CopyOutcome, CopyProgress, ShardCopy, Upstream};
 pub use context::GroupPrimary;
 #[cfg(test)]
-pub(crate) use driver::audit::WakeupAudit;
+pub(crate) use driver::testing::audit::WakeupAudit;
 #[doc(hidden)]
 pub use driver::{ImportTicket, ReplicationDriver, SteppedGroup};
 pub use explain::ExplainSubject;

@@ -11,10 +11,6 @@
 //!   an exception, a write that is rejected for lack of space does not poison the store.
 
 mod clock_mark;
-#[cfg(any(test, tenure_fuzz))]
-#[allow(clippy::unwrap_used)]
-#[cfg_attr(not(test), allow(dead_code))]
-pub(crate) mod crash_disk;
 mod dir;
 mod dir_lock;
 pub mod disk;
@@ -23,6 +19,8 @@ mod overlay;
 mod reserve;
 mod state;
 mod sync_times;
+#[cfg(any(test, tenure_fuzz))]
+mod testing;
 pub mod wal;
 
 use std::ops::RangeInclusive;
@@ -38,6 +36,8 @@ pub use marker::{MarkerUse, StaleMarker};
 pub use reserve::{SpaceReserve, is_shortage};
 pub use state::RedbState;
 pub use sync_times::SyncTimes;
+#[cfg(any(test, tenure_fuzz))]
+pub(crate) use testing::crash_disk;
 pub use wal::{Wal, WalRecovery};
 
 /// A durable sequence of records with consecutive indexes. Used by one thread at a time.

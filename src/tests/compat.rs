@@ -14,7 +14,6 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::base::{Error, FeatureLevel, Status};
 use crate::client;
 use crate::consensus;
-use crate::fuzz::promise_samples;
 use crate::gossip;
 use crate::ledger::{
     CommandSource, ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp,
@@ -25,6 +24,7 @@ use crate::net::{
     Party, PartyRole, frame,
 };
 use crate::replication::exchange::{PromiseRequest, PromiseResponse};
+use crate::testing::fuzz::promise_samples;
 
 /// A persisted or wire format under test.
 struct RecordedKind {

@@ -43,10 +43,10 @@ fn rust_files(folder: &str) -> Vec<(PathBuf, String)> {
     paths.into_iter().map(|p| (p.clone(), fs::read_to_string(p).unwrap())).collect()
 }
 
-/// Returns the library's files. `sim` and `tests` are test code and may use every layer.
+/// Returns the library's files. `sim`, `testing` and `tests` are test code and may use every layer.
 fn source() -> Vec<(PathBuf, String)> {
     let mut all = rust_files("src");
-    all.retain(|(path, _)| !matches!(layer(path).as_deref(), Some("sim" | "tests")));
+    all.retain(|(path, _)| !matches!(layer(path).as_deref(), Some("sim" | "testing" | "tests")));
     all
 }
 
@@ -121,6 +121,31 @@ fn layers_use_only_their_listed_dependencies() {
     assert!(seen.len() >= 5, "the source scan found too few dependencies: {seen:?}");
 }
 
+#[test]
+fn files_that_serve_only_tests_are_in_folders_of_their_own() {
+    const FOLDERS: [&str; 3] = ["sim", "testing", "tests"];
+    let mut found = 0;
+    for (path, text) in ["src", "bindings", "programs"].into_iter().flat_map(rust_files) {
+        let path = path.strip_prefix(crate::root()).unwrap();
+        if path.iter().any(|part| FOLDERS.iter().any(|folder| part == *folder)) {
+            continue;
+        }
+        let mut is_for_tests = false;
+        for line in text.lines() {
+            if let Some(attribute) = line.strip_prefix("#[") {
+                let conditions = ["cfg(test", "cfg(any(test", "cfg(all(test"];
+                is_for_tests |= conditions.iter().any(|start| attribute.starts_with(start));
+            } else if std::mem::take(&mut is_for_tests)
+                && let Some((_, name)) = line.strip_suffix(';').and_then(|l| l.split_once("mod "))
+            {
+                assert!(FOLDERS.contains(&name), "{}: move {name} to `testing`", path.display());
+                found += 1;
+            }
+        }
+    }
+    assert!(found >= 20, "the source scan found only {found} test modules");
+}
+
 /// Names, and the only modules that may mention them. `clippy.toml` restricts single calls.
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("bincode::", &["src/base/codec.rs", "src/base/key.rs", "src/base/tagged/"]),
@@ -136,7 +161,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("\"/proc/", &["src/base/platform/", "src/base/config.rs"]),
     ("\"/sys/", &["src/base/platform/", "src/base/config.rs"]),
     // Gossip is only a hint, for looking up primaries and for operators.
-    ("crate::gossip::", &["src/gossip/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
+    ("crate::gossip::", &["src/gossip/", "src/node/mod.rs", "src/node/peers/"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),
     (
         "NodePeers",

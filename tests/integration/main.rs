@@ -16,11 +16,11 @@ mod orchestrator;
 mod real_time;
 mod rust_example;
 mod shards;
-#[path = "../../src/sweep.rs"]
+#[path = "../../src/testing/sweep.rs"]
 mod sweep;
 mod virtual_node;
 #[allow(dead_code, reason = "only unit tests poll asynchronously")]
-#[path = "../../src/waiting.rs"]
+#[path = "../../src/testing/waiting.rs"]
 mod waiting;
 
 /// Returns the root directory of the repository.

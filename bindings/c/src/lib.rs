@@ -36,9 +36,6 @@ mod groups;
 mod guard;
 mod handover;
 mod hazard;
-#[cfg(all(test, feature = "cluster"))]
-#[allow(clippy::unwrap_used)]
-mod header_numbers;
 mod heartbeat_receiver;
 mod holders;
 mod host_slot;
@@ -93,6 +90,8 @@ mod table;
 mod takeover;
 #[cfg(feature = "cluster")]
 mod task;
+#[cfg(all(test, feature = "cluster"))]
+mod tests;
 #[cfg(feature = "cluster")]
 mod themis;
 #[cfg(not(feature = "cluster"))]

@@ -22,12 +22,12 @@ mod address;
 mod clients;
 mod credentials;
 mod discovery;
-#[cfg(any(test, tenure_fuzz))]
-pub mod fuzz;
 mod resp;
 mod server;
 mod session;
 mod subscriptions;
+#[cfg(any(test, tenure_fuzz))]
+pub mod testing;
 mod topology;
 mod tracker;
 

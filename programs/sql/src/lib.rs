@@ -11,7 +11,7 @@
 mod engine;
 mod error;
 #[cfg(any(test, tenure_fuzz))]
-pub mod fuzz;
+pub mod testing;
 mod wire;
 
 pub use wire::{Listener, ServerOptions, Verifier};

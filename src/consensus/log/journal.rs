@@ -315,7 +315,7 @@ impl JournalIndex {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::consensus::log::memory::MemoryLog;
+    use crate::consensus::log::testing::memory::MemoryLog;
     use crate::consensus::types::{Entry, RaftCommand};
     use openraft::EntryPayload;
 

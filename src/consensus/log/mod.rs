@@ -41,13 +41,11 @@ use crate::store::LogStore;
 
 pub(super) mod disk_space;
 pub(super) mod encoding;
-#[cfg(test)]
-pub(super) mod inspection;
 pub(super) mod journal;
-#[cfg(test)]
-pub(super) mod memory;
 pub(super) mod snapshot;
 pub(super) mod snapshot_file;
+#[cfg(test)]
+pub(super) mod testing;
 
 /// Approximate size limit of one read by openraft, in bytes.
 const READ_BUDGET: usize = 1 << 20;
@@ -131,7 +129,7 @@ impl RaftLog {
         let index = JournalIndex::load(store.as_ref())?;
         let writer_state = LogWriterState {
             #[cfg(test)]
-            synced: inspection::SyncedState::read(&index, store.as_ref()),
+            synced: testing::inspection::SyncedState::read(&index, store.as_ref()),
             store,
             disk_space,
             failure: Arc::default(),
@@ -259,7 +257,7 @@ impl RaftLog {
         change(&mut inner.index);
         let (record, obsolete_upto) = inner.index.state_record().map_err(|e| to_io(&e))?;
         #[cfg(test)]
-        let callback = inspection::delay_callback(inner.sync_time, callback);
+        let callback = testing::inspection::delay_callback(inner.sync_time, callback);
         inner.writer.submit(LogJob::Write {
             records: vec![record],
             purge: purge.then_some(obsolete_upto),
@@ -375,7 +373,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             callback.io_completed(result.clone().map_err(|e| to_io(&e)));
         });
         #[cfg(test)]
-        let on_written = inspection::delay_callback(inner.sync_time, on_written);
+        let on_written = testing::inspection::delay_callback(inner.sync_time, on_written);
         inner.writer.submit(LogJob::Write { records, purge: None, callback: on_written });
         Ok(())
     }
@@ -401,7 +399,7 @@ struct LogWriterState {
     /// directory, so it must finish before the log is closed.
     preallocator: Arc<WorkerPool>,
     #[cfg(test)]
-    synced: inspection::SyncedState,
+    synced: testing::inspection::SyncedState,
 }
 
 impl LogWriter {
@@ -593,7 +591,8 @@ mod tests {
         disk.set_capacity(3 * SEGMENT);
         let store =
             Wal::create(Arc::new(disk.clone()), 1, SEGMENT, Box::new(SeededRng::new(1))).unwrap();
-        let synced = inspection::SyncedState::read(&JournalIndex::load(&store).unwrap(), &store);
+        let synced =
+            testing::inspection::SyncedState::read(&JournalIndex::load(&store).unwrap(), &store);
         let mut writer_state = LogWriterState {
             store: Box::new(store),
             disk_space: DiskSpace::default(),

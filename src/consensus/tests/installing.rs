@@ -9,7 +9,7 @@ use openraft::EntryPayload;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::change::ReplicatedState;
-use super::super::log::inspection::{LogView, ObservedEntry};
+use super::super::log::testing::inspection::{LogView, ObservedEntry};
 use super::super::node::status;
 use super::rig::{ClusterRig, key, stores};
 use crate::base::Status;
@@ -218,9 +218,9 @@ async fn inject_power_loss(
     }
     let victim_log = LogView::of(&core.shared.log);
     for ObservedEntry { at, .. } in victim_log.entries(victim_log.start()).unwrap() {
-        let same = history
-            .get(at.index as usize)
-            .map(|record| super::super::log::inspection::ObservedPosition::of(position(record)));
+        let same = history.get(at.index as usize).map(|record| {
+            super::super::log::testing::inspection::ObservedPosition::of(position(record))
+        });
         assert_eq!(same, Some(at), "{what}: the victim's log differs from the leader's log");
     }
     // The victim must catch up and serve requests.

@@ -23,7 +23,7 @@ use crate::base::{
     Clock, Error, FeatureLevel, Key, Result, Rng, SeededRng, SessionId, Status, Token,
 };
 use crate::consensus::log::disk_space::DiskSpace;
-use crate::consensus::log::memory::MemoryLog;
+use crate::consensus::log::testing::memory::MemoryLog;
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec, WatchStart};
 use crate::net::AdminCommand;
 use crate::store::crash_disk::CrashDisk;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::base::{Key, NodeId, Result, SessionId, Status, SystemClock, SystemRng, Token};
 use crate::consensus::ElectionTiming;
-use crate::engine::conversation::own_address;
 use crate::engine::raft::{MemberOptions, RaftEngine, RaftOptions};
+use crate::engine::testing::conversation::own_address;
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec};
 use crate::net::TransportSecurity;
 use crate::store::{DataDir, DirectoryOwner, create_files};

@@ -4,8 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
 use crate::base::{SessionId, Token};
-use crate::ledger::bounds_probe::{schedule, trigger};
 use crate::ledger::catalog::{CatalogOp, CatalogOutcome, CatalogRejection, CatalogStep};
+use crate::ledger::testing::bounds_probe::{schedule, trigger};
 use crate::ledger::{
     AclOp, Caller, ClientOp, ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome,
     Params, Request, Restore, Stamp,

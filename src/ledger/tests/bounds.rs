@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use crate::base::Status;
 use crate::base::codec::{self, EnvelopeKind};
-use crate::ledger::bounds_probe::{FIELDS, session_request, setup_requests};
 use crate::ledger::parts::PART_BYTES;
+use crate::ledger::testing::bounds_probe::{FIELDS, session_request, setup_requests};
 use crate::ledger::{
     ENTRY_MAX, Ledger, LogEntry, LogId, OPERATION_MAX, Op, Params, Request, Restore, Stamp,
 };

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use crate::base::{Key, SessionId, Token};
-use crate::ledger::bounds_probe::{SESSION, create_step, schedule, trigger};
 use crate::ledger::catalog::{CatalogOp, CatalogStep, FamilyVersion, ObjectEdit, ObjectName};
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::tests::scenes::{
     forbidden_primaries, group_commands, unsettled_groups,
 };
-use crate::ledger::samples::{ScaledLedger, operations};
 use crate::ledger::schedules::{Claim, OrchOp, RunScope, Schedule, WindowStatus, WorkerSpec};
+use crate::ledger::testing::bounds_probe::{SESSION, create_step, schedule, trigger};
+use crate::ledger::testing::samples::{ScaledLedger, operations};
 use crate::ledger::*;
 
 /// A name, and a function that applies the scene's entries to a new ledger.

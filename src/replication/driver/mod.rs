@@ -9,11 +9,10 @@
 //! A *report* sends a replica's log position to the ledger. A group's *progress* is the set of
 //! positions that its replicas have reported.
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-pub(crate) mod audit;
 mod poll;
 mod slots;
+#[cfg(test)]
+pub(crate) mod testing;
 mod wakeups;
 
 use std::collections::{BTreeMap, BTreeSet};

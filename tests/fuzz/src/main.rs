@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use tenure::fuzz::{TARGETS, FuzzTarget};
+use tenure::testing::fuzz::{TARGETS, FuzzTarget};
 use tenure_c as _;
 
 unsafe extern "C" {
@@ -26,13 +26,13 @@ const CALLS: FuzzTarget = FuzzTarget {
 
 /// The statement parser and query engine of `tenure-sql serve`.
 const SQL: FuzzTarget =
-    FuzzTarget { name: "sql", run: tenure_sql::fuzz::run, seeds: tenure_sql::fuzz::seeds };
+    FuzzTarget { name: "sql", run: tenure_sql::testing::fuzz::run, seeds: tenure_sql::testing::fuzz::seeds };
 
 /// The request decoder and the commands of Sentinel discovery.
 const RESP: FuzzTarget = FuzzTarget {
     name: "resp",
-    run: tenure_sentinel::fuzz::run,
-    seeds: tenure_sentinel::fuzz::seeds,
+    run: tenure_sentinel::testing::fuzz::run,
+    seeds: tenure_sentinel::testing::fuzz::seeds,
 };
 
 static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::base::{FeatureLevel, Key, SessionId, Token};
 use crate::ledger::acl::{AclOp, Caller, ClientOp, Item, Resource, quota_of};
-use crate::ledger::bounds_probe::{
-    SESSION, define_schedule, join, schedule, session_request, setup_requests, skip, trigger,
-};
 use crate::ledger::catalog::{CatalogOp, CatalogStep, ObjectName, PAYLOAD_MAX};
 use crate::ledger::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, OrchOp, OrchOutcome, OverlapPolicy, PARAMS_MAX,
     RECORD_BYTES_MAX, Schedule, WindowStatus,
+};
+use crate::ledger::testing::bounds_probe::{
+    SESSION, define_schedule, join, schedule, session_request, setup_requests, skip, trigger,
 };
 use crate::ledger::{
     ClaimOp, ComponentOutcome, GateOp, IssuedLeaseOp, Ledger, LogEntry, LogId, Op, Outcome, Params,

@@ -3,11 +3,11 @@
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod charges;
 
-use super::super::bounds_probe::{FIELDS, session_request, setup_requests};
 use super::super::catalog::{CatalogOp, CatalogStep, ObjectEdit, ObjectName};
 use super::super::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use super::super::replication::ReplicationOp;
 use super::super::schedules::{OrchOp, OrchQuery, StatusCursor};
+use super::super::testing::bounds_probe::{FIELDS, session_request, setup_requests};
 use super::super::{
     ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, HISTORY_WATCH_KEY,
     IssuedLeaseOp, IssuedLeaseQuery, KeyPattern, Ledger, Op, Query, QueryResult, Request,
@@ -202,8 +202,8 @@ fn each_operation_requires_its_permission() {
 #[test]
 fn no_operation_is_admitted_without_a_permission() {
     let (table, ledger) = (table("ops * admin"), empty_ledger());
-    let mut fixture = crate::ledger::samples::ScaledLedger::new(100);
-    for sample in crate::ledger::samples::operations() {
+    let mut fixture = crate::ledger::testing::samples::ScaledLedger::new(100);
+    for sample in crate::ledger::testing::samples::operations() {
         let op = sample.build(&mut fixture);
         let is_for_members = matches!(
             op,
@@ -233,7 +233,7 @@ fn operation_without_names_still_needs_a_permission() {
         Op::AcquireAll { keys: Vec::new(), spec: Spec::default(), wait_ms: None, req: 1 },
         Op::Cancel { keys: Vec::new(), req: 1 },
         CatalogOp::Commit { id: 1, steps: Vec::new(), seed: 1 }.into(),
-        crate::ledger::bounds_probe::position_reports(0),
+        crate::ledger::testing::bounds_probe::position_reports(0),
     ] {
         let request = session_request(op);
         let result = table("ops * admin").check_request(&empty_ledger(), Some("web"), &request);

@@ -5,9 +5,9 @@ use super::retention::{BYTES_MAX, STREAM_MAX};
 use super::state::{BURST_ENTRIES_MAX, NOTE_BYTES};
 use super::*;
 use crate::base::{Key, LedgerTime, tagged};
-use crate::ledger::bounds_probe::{session_request, setup_requests};
 use crate::ledger::component::Component;
 use crate::ledger::replication::{ReplicationCommand, ReplicationOp, group_lock_key};
+use crate::ledger::testing::bounds_probe::{session_request, setup_requests};
 use crate::ledger::{AclOp, Ledger, LogEntry, LogId, Op, Params, Request, TerminationReason};
 
 const UNBOUNDED: HistoryKind = HistoryKind::Failover { max_loss_ms: None };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Case, repeat};
 use crate::base::{SessionId, codec};
 use crate::counter::measure;
-use crate::ledger::samples::{ScaledLedger, operations, queries};
+use crate::ledger::testing::samples::{ScaledLedger, operations, queries};
 use crate::ledger::{AclTable, KeyPattern, Op, Outcome, Query, SESSION};
 use crate::load::{self, Client, Scale, request};
 use crate::member::{ENTRY_OPERATIONS, Member};

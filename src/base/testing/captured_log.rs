@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::sync::lock;
+use crate::base::sync::lock;
 
 /// Collects the lines of one level. Clones share the lines.
 #[derive(Clone)]

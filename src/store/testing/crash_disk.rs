@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::disk::{Disk, DiskFile};
 use crate::base::{Rng, SeededRng};
+use crate::store::disk::{Disk, DiskFile};
 
 /// Sector size, in bytes. Sector writes are atomic under power loss.
 const SECTOR: usize = 512;

@@ -9,8 +9,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-use super::sync::lock;
-use super::{FeatureLevel, Rng, SeededRng, task};
+use crate::base::sync::lock;
+use crate::base::{FeatureLevel, Rng, SeededRng, task};
 
 tokio::task_local! {
     /// Machine of the current task.

@@ -3,32 +3,32 @@
 
 use std::collections::BTreeMap;
 
-use super::acl::{ACL_MAX, AclOp};
-use super::bounds::{
+use crate::base::ids::NODE_ID_MAX;
+use crate::base::{Key, SessionId, Token};
+use crate::ledger::acl::{ACL_MAX, AclOp};
+use crate::ledger::bounds::{
     CRON_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, RETRY_ON_MAX, TEXT_MAX,
 };
-use super::catalog::{
+use crate::ledger::catalog::{
     BATCH_MAX, CatalogOp, CatalogStep, FamilyVersion, HOST_ERROR_MAX, HOST_KINDS_MAX, KIND_MAX,
     OBJECT_NAME_MAX, OLD_VERSIONS_MAX, ObjectEdit, ObjectName, PAYLOAD_MAX, STEPS_MAX,
 };
-use super::command::{Op, REVOKE_REASON_MAX, Request, Spec};
-use super::components::ComponentOp;
-use super::gates::{GateOp, HANDOVER_RECORD_MAX};
-use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
-use super::issued_leases::{IssuedLeaseOp, RequiredLock};
-use super::replication::{
+use crate::ledger::command::{Op, REVOKE_REASON_MAX, Request, Spec};
+use crate::ledger::components::ComponentOp;
+use crate::ledger::gates::{GateOp, HANDOVER_RECORD_MAX};
+use crate::ledger::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
+use crate::ledger::issued_leases::{IssuedLeaseOp, RequiredLock};
+use crate::ledger::replication::ReplicationMode;
+use crate::ledger::replication::{
     CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, FailsafeEndpoint, GROUP_NAME_MAX,
     GroupConfig, GroupId, GroupSpec, HostSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX,
     NOTE_MAX, NodeSpec, PositionReport, PrimaryOp, RANGES_MAX, REPLICA_HOSTS_MAX, REPLICAS_MAX,
     REPORTS_MAX, ReplicaChange, ReplicaPosition, ReplicationCommand, ReplicationOp, ShardRange,
 };
-use super::schedules::{
+use crate::ledger::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
     SkipReason, TASKS_MAX, Task, TaskDependency, TimeWindow, WINDOWS_MAX, WindowStatus, WorkerSpec,
 };
-use crate::base::ids::NODE_ID_MAX;
-use crate::base::{Key, SessionId, Token};
-use crate::ledger::replication::ReplicationMode;
 
 /// A field with a length limit.
 pub(crate) struct BoundedField {
@@ -104,7 +104,7 @@ fn task(name: &str) -> Task {
     Task { name: name.into(), kind: "t".into(), ..Task::default() }
 }
 
-pub(super) fn schedule(id: &str) -> Schedule {
+pub(in crate::ledger) fn schedule(id: &str) -> Schedule {
     Schedule {
         id: id.into(),
         scope: Some(RunScope::Singleton),
@@ -113,16 +113,21 @@ pub(super) fn schedule(id: &str) -> Schedule {
     }
 }
 
-pub(super) fn define_schedule(schedule: Schedule) -> Op {
+pub(in crate::ledger) fn define_schedule(schedule: Schedule) -> Op {
     Op::from(OrchOp::Define { schedule: Box::new(schedule), expected: None, now_ms: 1 })
 }
 
-pub(super) fn trigger(schedule: &str, target: &str, key: &str, params: Option<String>) -> OrchOp {
+pub(in crate::ledger) fn trigger(
+    schedule: &str,
+    target: &str,
+    key: &str,
+    params: Option<String>,
+) -> OrchOp {
     let (schedule, target, key) = (schedule.into(), target.into(), key.into());
     OrchOp::Trigger { schedule, target, key, tick_ms: None, force: false, params, now_ms: 1 }
 }
 
-pub(super) fn claim(schedule: &str, target: &str) -> Op {
+pub(in crate::ledger) fn claim(schedule: &str, target: &str) -> Op {
     let window = WindowStatus::Open { until_ms: i64::MAX };
     let (schedule, target) = (schedule.into(), target.into());
     Op::from(OrchOp::Claim(Box::new(Claim {
@@ -137,7 +142,7 @@ pub(super) fn claim(schedule: &str, target: &str) -> Op {
     })))
 }
 
-pub(super) fn skip(schedule: &str, target: &str) -> Op {
+pub(in crate::ledger) fn skip(schedule: &str, target: &str) -> Op {
     let (schedule, target) = (schedule.into(), target.into());
     let (from_ms, upto_ms, count, reason) = (1, 5, u64::MAX, SkipReason::Misfire);
     Op::from(OrchOp::Skip {
@@ -153,18 +158,18 @@ pub(super) fn skip(schedule: &str, target: &str) -> Op {
     })
 }
 
-pub(super) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
+pub(in crate::ledger) fn join(kinds: Vec<String>, labels: BTreeMap<String, String>) -> Op {
     Op::from(OrchOp::Join {
         spec: WorkerSpec { kinds, labels, ..WorkerSpec::default() },
         now_ms: 1,
     })
 }
 
-pub(super) fn replication(op: ReplicationOp) -> Op {
+pub(in crate::ledger) fn replication(op: ReplicationOp) -> Op {
     Op::Component(ComponentOp::Replication(op))
 }
 
-pub(super) fn join_table(mut spec: NodeSpec) -> Op {
+pub(in crate::ledger) fn join_table(mut spec: NodeSpec) -> Op {
     if spec.hosts.is_empty() {
         spec.hosts.push(HostSpec::default());
     }
@@ -187,7 +192,7 @@ fn join_with_error(error: CallbackError) -> Op {
     join_table(NodeSpec { errors: vec![error], ..NodeSpec::default() })
 }
 
-pub(super) fn position_reports(count: usize) -> Op {
+pub(in crate::ledger) fn position_reports(count: usize) -> Op {
     let position = ReplicaPosition::Empty;
     let report = PositionReport::new(GroupId(1), position);
     replication(ReplicationOp::Report {
@@ -198,31 +203,31 @@ pub(super) fn position_reports(count: usize) -> Op {
     })
 }
 
-pub(super) fn route_command(command: ReplicationCommand) -> Op {
+pub(in crate::ledger) fn route_command(command: ReplicationCommand) -> Op {
     replication(ReplicationOp::Command { command, expected: None, force: false })
 }
 
-pub(super) fn primary_op(step: PrimaryOp) -> Op {
+pub(in crate::ledger) fn primary_op(step: PrimaryOp) -> Op {
     replication(ReplicationOp::Primary { lock: RequiredLock { key: key(0), token: LOCK }, step })
 }
 
-pub(super) fn gates(op: GateOp) -> Op {
+pub(in crate::ledger) fn gates(op: GateOp) -> Op {
     Op::Component(ComponentOp::Gates(op))
 }
 
-pub(super) fn catalog(op: CatalogOp) -> Op {
+pub(in crate::ledger) fn catalog(op: CatalogOp) -> Op {
     Op::Component(ComponentOp::Catalog(op))
 }
 
 /// Builds a catalog batch: an atomic list of steps, such as create or alter. The ledger treats a
 /// repeated batch ID as a retry. To keep IDs distinct, the ID is derived from the length of the
 /// first step's object name and the number of steps.
-pub(super) fn batch(steps: Vec<CatalogStep>) -> Op {
+pub(in crate::ledger) fn batch(steps: Vec<CatalogStep>) -> Op {
     let id = steps.first().map_or(0, |step| step.name().name.len() as u128);
     catalog(CatalogOp::Commit { id: id << 64 | steps.len() as u128, steps, seed: 1 })
 }
 
-pub(super) fn create_step(kind: &str, name: &str, payload: usize) -> CatalogStep {
+pub(in crate::ledger) fn create_step(kind: &str, name: &str, payload: usize) -> CatalogStep {
     let (name, payload) = (ObjectName::new(kind, name), vec![7; payload].into());
     CatalogStep::Create { name, parent: None, payload, if_not_exists: true }
 }
@@ -696,7 +701,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     },
     BoundedField {
         name: "requires",
-        max: super::schedules::REQUIRES_MAX,
+        max: crate::ledger::schedules::REQUIRES_MAX,
         op: |n| {
             define_schedule(Schedule {
                 requires: names(n).map(|name| (name, String::new())).collect(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::ReplicationDriver;
-use super::poll::PollOutput;
-use super::slots::SlotId;
 use crate::base::{LedgerTime, LocalTime};
 use crate::ledger::replication::{LogPosition, ReplicaId};
 use crate::replication::command::DriverCommand;
+use crate::replication::driver::ReplicationDriver;
+use crate::replication::driver::poll::PollOutput;
+use crate::replication::driver::slots::SlotId;
 use crate::replication::group::acks::{AckRule, WriteActivity, WritePath, WritePaths};
 
 /// What a group's last step has seen of the inputs that wake nobody.

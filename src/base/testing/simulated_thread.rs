@@ -1,7 +1,7 @@
 //! Threads in virtual time, so that a simulation can run blocking production code unchanged.
 //!
 //! A simulated thread is a coroutine that a task of its [`SimulatedMachine`] resumes. It runs until
-//! it waits in [`super::thread`] or on a [`super::sync::Condvar`], so the schedule depends only on
+//! it waits in [`crate::base::thread`] or on a [`crate::base::sync::Condvar`], so the schedule depends only on
 //! the seed. A simulated thread must not wait while it holds a mutex that another one needs.
 //! All simulated threads share one set of thread-local variables.
 //!
@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
-use super::process::STACK;
 use super::simulated_machine::SimulatedMachine;
+use crate::base::process::STACK;
 
 /// Longest wait. Longer timeouts would overflow an `Instant`.
 const FOREVER: Duration = Duration::from_secs(30 * 86_400);
@@ -72,7 +72,7 @@ pub(crate) fn is_enabled() -> bool {
 }
 
 /// Starts a thread on the current machine, and returns its ID.
-pub(super) fn spawn(body: impl FnOnce() + 'static) -> u64 {
+pub(in crate::base) fn spawn(body: impl FnOnce() + 'static) -> u64 {
     let id = SCHEDULER.with_borrow_mut(|scheduler| {
         scheduler.last_id += 1;
         scheduler.last_id
@@ -127,16 +127,16 @@ pub(crate) fn kill(machine: &SimulatedMachine) {
     }
 }
 
-pub(super) fn is_finished(id: u64) -> bool {
+pub(in crate::base) fn is_finished(id: u64) -> bool {
     SCHEDULER.with_borrow(|scheduler| !scheduler.threads.contains_key(&id))
 }
 
-pub(super) fn current() -> Option<u64> {
+pub(in crate::base) fn current() -> Option<u64> {
     RUNNING.with_borrow(|running| Some(running.as_ref()?.id))
 }
 
 /// Returns the process ID of the current machine.
-pub(super) fn process_id() -> u32 {
+pub(in crate::base) fn process_id() -> u32 {
     let machine = SimulatedMachine::current().unwrap();
     SCHEDULER.with_borrow_mut(|Scheduler { processes, .. }| {
         if !processes.contains(&machine) {
@@ -146,7 +146,7 @@ pub(super) fn process_id() -> u32 {
     })
 }
 
-pub(super) fn has_exited(pid: u32) -> bool {
+pub(in crate::base) fn has_exited(pid: u32) -> bool {
     SCHEDULER.with_borrow(|scheduler| scheduler.processes[pid as usize].is_dead())
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn can_suspend() -> bool {
     current().is_some() && !std::thread::panicking()
 }
 
-pub(super) fn now() -> Instant {
+pub(in crate::base) fn now() -> Instant {
     let now = tokio::time::Instant::now().into_std();
     if can_suspend() { now } else { now + SKIPPED.get() }
 }

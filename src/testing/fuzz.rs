@@ -53,8 +53,8 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "config", run: config, seeds: config_seeds },
     FuzzTarget {
         name: "conversation",
-        run: crate::engine::conversation::fuzz_conversation,
-        seeds: crate::engine::conversation::seeds,
+        run: crate::engine::testing::conversation::fuzz_conversation,
+        seeds: crate::engine::testing::conversation::seeds,
     },
 ];
 

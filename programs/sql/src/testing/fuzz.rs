@@ -38,7 +38,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "DEALLOCATE PREPARE \"a\"; CLOSE ALL; CREATE TABLE t (a int)",
         "SELECT key FROM locks WHERE key LIKE $1 || '%' AND token > $2 LIMIT $3",
     ];
-    include_str!("engine/tests/queries.sql").split("\n\n").chain(others).map(Vec::from).collect()
+    include_str!("../engine/tests/queries.sql").split("\n\n").chain(others).map(Vec::from).collect()
 }
 
 fn execute(text: &str) {

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
-use super::raft::{RaftEngine, RaftOptions};
-use super::{Backend, EventSink};
 use crate::base::codec::{EnvelopeKind, HEADER, seal_into};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Status};
 use crate::client;
 use crate::consensus::{self, ElectionTiming, MESSAGE};
+use crate::engine::raft::{RaftEngine, RaftOptions};
+use crate::engine::{Backend, EventSink};
 use crate::ledger::{
     Event, FIELDS, Params, Request, SECRET, SESSION, session_request, setup_requests,
 };
@@ -44,7 +44,7 @@ impl EventSink for DiscardingSink {
 
 /// Returns a loopback address derived from the process ID, to avoid port conflicts with other
 /// processes.
-pub(super) fn own_address() -> Ipv4Addr {
+pub(in crate::engine) fn own_address() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 40 + high % 20, middle, low)
 }
@@ -73,7 +73,7 @@ impl FuzzedMember {
         // The fuzzer's two connections do not respond to pings, and one connection may sit idle
         // while a slow step runs on the other connection. The member must not close them as dead.
         let limits = ConnectionLimits { dead_after: STEP_TIMEOUT, ..Default::default() };
-        let member = super::MemberOptions {
+        let member = crate::engine::MemberOptions {
             addresses: consensus::NodeAddresses { listen: address.clone(), ..Default::default() },
             advertise: String::new(),
             initial_members: vec![("m".into(), address.clone())],

@@ -10,18 +10,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::super::core::MemberCore;
-use super::super::node::ConsensusHandle;
-use super::super::runtime::spawn;
-use super::encoding::{self, STATE};
-use super::journal::{JournalIndex, StoredRaftState};
-use super::{FlushCallback, LogWriter, RaftLog, Result, snapshot};
 use crate::base::codec::{self, EnvelopeKind};
+use crate::consensus::core::MemberCore;
+use crate::consensus::log::encoding::{self, STATE};
+use crate::consensus::log::journal::{JournalIndex, StoredRaftState};
+use crate::consensus::log::{FlushCallback, LogWriter, RaftLog, Result, snapshot};
+use crate::consensus::node::ConsensusHandle;
+use crate::consensus::runtime::spawn;
 use crate::store::{LogStore, StateStore};
 
 /// The durable state of the log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SyncedState {
+pub(in crate::consensus::log) struct SyncedState {
     /// Number of the last synced record.
     number: u64,
     raft_state: StoredRaftState,
@@ -53,7 +53,10 @@ impl RaftLog {
 }
 
 /// Wraps `callback` so that it runs after `delay`.
-pub(super) fn delay_callback(delay: Duration, callback: FlushCallback) -> FlushCallback {
+pub(in crate::consensus::log) fn delay_callback(
+    delay: Duration,
+    callback: FlushCallback,
+) -> FlushCallback {
     if delay.is_zero() {
         return callback;
     }
@@ -155,7 +158,7 @@ impl LogView {
     /// Opens the log on a disk. Also returns the index after the snapshot's last entry, or 0 if
     /// there is no snapshot.
     pub fn from_disk(log: Box<dyn LogStore>, state: &dyn StateStore) -> Result<(LogView, u64)> {
-        let (log, _) = RaftLog::open(log, super::DiskSpace::default(), true)?;
+        let (log, _) = RaftLog::open(log, crate::consensus::log::DiskSpace::default(), true)?;
         let snapshot = snapshot::stored_header(state)?.map_or(0, |header| header.last.index + 1);
         Ok((LogView(log), snapshot))
     }
@@ -245,7 +248,7 @@ impl ConsensusHandle {
         let core = self.core().ok()?;
         let metrics = core.raft.get()?.metrics();
         let metrics = metrics.borrow_watched();
-        let end = |at: &Option<super::super::types::RaftEntryId>| {
+        let end = |at: &Option<crate::consensus::types::RaftEntryId>| {
             at.as_ref().map_or(0, |id| id.index + 1)
         };
         Some(ObservedMember {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use crate::base::{Key, SessionId, Token};
-use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
@@ -17,6 +16,7 @@ use crate::ledger::replication::{
 use crate::ledger::schedules::{
     AttemptOutcome, ChangeCursor, OrchOp, OrchQuery, StatusCursor, WindowStatus, WorkerQuery,
 };
+use crate::ledger::testing::bounds_probe::{self as probe, SESSION};
 use crate::ledger::*;
 use crate::ledger::{CommandSource, HistoryOp, HistoryQuery, HistoryRange};
 

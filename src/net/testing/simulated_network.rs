@@ -23,8 +23,8 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Rng, Status, simulated_thread};
 
-use super::now;
-use super::transport::{
+use crate::net::now;
+use crate::net::transport::{
     Duplex, InputWatch, Transport, TransportFuture, TransportListener, WatchedStream,
 };
 

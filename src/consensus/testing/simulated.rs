@@ -9,15 +9,15 @@ use openraft::rt::deterministic_rng::DeterministicRng;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
-use super::change;
-use super::log::encoding;
-use super::log::inspection::{ObservedEntry, ObservedPosition};
-use super::node::{Consensus, ConsensusParts, RunningMember};
-use super::options::ConsensusOptions;
 use super::simulated_watch::OrderedWatch;
-use super::types::Entry;
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::{Result, task};
+use crate::consensus::change;
+use crate::consensus::log::encoding;
+use crate::consensus::log::testing::inspection::{ObservedEntry, ObservedPosition};
+use crate::consensus::node::{Consensus, ConsensusParts, RunningMember};
+use crate::consensus::options::ConsensusOptions;
+use crate::consensus::types::Entry;
 
 /// Observes the member on a machine. Each method is called before the member's applied state
 /// changes.
@@ -33,7 +33,7 @@ fn observer() -> Option<Arc<dyn MachineObserver>> {
 }
 
 /// Notifies the machine's observer that the member is about to apply an entry.
-pub(super) fn on_apply(entry: &Entry) {
+pub(in crate::consensus) fn on_apply(entry: &Entry) {
     if let Some(observer) = observer()
         && let Ok(entry) = encoding::encode_entry(entry).and_then(|r| ObservedEntry::of(&r))
     {
@@ -42,7 +42,7 @@ pub(super) fn on_apply(entry: &Entry) {
 }
 
 /// Notifies the machine's observer that the member has stored a snapshot from the leader.
-pub(super) fn on_install(state: &change::ReplicatedState) {
+pub(in crate::consensus) fn on_install(state: &change::ReplicatedState) {
     if let (Some(observer), Some(at)) = (observer(), state.applied) {
         observer.on_install(ObservedPosition::of(at));
     }

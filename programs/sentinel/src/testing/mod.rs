@@ -1,0 +1,3 @@
+//! Test support, which the fuzzer uses too.
+
+pub mod fuzz;

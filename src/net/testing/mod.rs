@@ -1,0 +1,3 @@
+//! Test support.
+
+pub(crate) mod simulated_network;

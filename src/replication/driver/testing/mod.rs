@@ -1,0 +1,4 @@
+//! Test support.
+
+#[allow(clippy::unwrap_used)]
+pub(crate) mod audit;
