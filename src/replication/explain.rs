@@ -322,13 +322,17 @@ fn failsafe_problem(table: &ReplicationTable, group: &GroupRow, primary: &str) -
     }
     let message = if others.is_empty() {
         // A replica that is down or catching up has its own problem.
-        let is_settled = |r: &GroupReplica| r.session.is_some() && r.is_settled();
+        let is_proven_in_sync = |r: &GroupReplica| r.session.is_some() && r.is_proven_in_sync();
         // A new primary waits for such a replica before it records anybody's promise.
-        if !group.others().all(is_settled) && !group.others().any(|replica| replica.is_promising) {
+        if !group.others().all(is_proven_in_sync)
+            && !group.others().any(|replica| replica.is_promising)
+        {
             return None;
         }
-        let silent =
-            &group.others().find(|replica| is_settled(replica) && !replica.is_promising)?.node;
+        let silent = &group
+            .others()
+            .find(|replica| is_proven_in_sync(replica) && !replica.is_promising)?
+            .node;
         let address = &table.endpoint(silent)?.address;
         format!("failsafe is not armed: {primary} has no promise from {silent} at {address}")
     } else {

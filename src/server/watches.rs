@@ -72,7 +72,7 @@ struct Watcher {
 }
 
 /// Unsent changes, and the charge for them.
-struct Backlog {
+struct UnsentChanges {
     changes: VecDeque<Arc<HolderChange>>,
     charge: Charge,
     /// The quota of the charged account, in percent.
@@ -83,9 +83,13 @@ fn change_bytes(change: &HolderChange) -> u64 {
     (CHANGE_BYTES + change.size()) as u64
 }
 
-impl Backlog {
-    fn new(account: &Arc<Account>, quota: u32) -> Backlog {
-        Backlog { changes: VecDeque::new(), charge: account.charge([(CHANGES.holding, 0)]), quota }
+impl UnsentChanges {
+    fn new(account: &Arc<Account>, quota: u32) -> UnsentChanges {
+        UnsentChanges {
+            changes: VecDeque::new(),
+            charge: account.charge([(CHANGES.holding, 0)]),
+            quota,
+        }
     }
 
     fn has_room(&self, change: &HolderChange, max: usize) -> bool {
@@ -113,7 +117,7 @@ struct Loader {
     /// The last key that has been sent.
     cursor: Option<Key>,
     /// The changes to those keys since the last page; `None` if there were too many.
-    missed: Option<Backlog>,
+    missed: Option<UnsentChanges>,
 }
 
 struct Topic {
@@ -124,7 +128,7 @@ struct Topic {
     /// By connection ID.
     loaders: BTreeMap<u64, Loader>,
     /// A topic is in [`Topics::ready`] while it has changes here.
-    backlog: Backlog,
+    backlog: UnsentChanges,
     /// How many of the oldest changes are in the message that is being sent.
     sending: usize,
     /// The connections from this ID onwards have not received that message.
@@ -360,7 +364,7 @@ impl ClientWatches {
                 registry,
                 watchers: BTreeMap::new(),
                 loaders: BTreeMap::new(),
-                backlog: Backlog::new(account, quota),
+                backlog: UnsentChanges::new(account, quota),
                 sending: 0,
                 next_watcher: 0,
                 lost: 0,
@@ -377,7 +381,7 @@ impl ClientWatches {
             return Ok(false);
         }
         topic.watchers.remove(&connection.id());
-        let loader = Loader { cursor: None, missed: Some(Backlog::new(account, quota)) };
+        let loader = Loader { cursor: None, missed: Some(UnsentChanges::new(account, quota)) };
         topic.loaders.insert(connection.id(), loader);
         drop(topic);
         drop(topics);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::batch::{ClientName, Proposal};
 
 /// One client's queued operations, in the order of their arrival. Never empty.
-struct Backlog {
+struct ClientBacklog {
     proposals: VecDeque<Proposal>,
     bytes: usize,
     /// The client with the lowest number has the next turn.
@@ -25,7 +25,7 @@ pub(super) struct Size {
 
 #[derive(Default)]
 pub(super) struct Backlogs {
-    clients: BTreeMap<ClientName, Backlog>,
+    clients: BTreeMap<ClientName, ClientBacklog>,
     size: Size,
     last_turn: u64,
 }
@@ -40,7 +40,8 @@ impl Backlogs {
     }
 
     pub fn size_of(&self, client: &str) -> Size {
-        let size = |backlog: &Backlog| Size { ops: backlog.proposals.len(), bytes: backlog.bytes };
+        let size =
+            |backlog: &ClientBacklog| Size { ops: backlog.proposals.len(), bytes: backlog.bytes };
         self.clients.get(client).map(size).unwrap_or_default()
     }
 
@@ -48,7 +49,7 @@ impl Backlogs {
     pub fn insert(&mut self, proposal: Proposal) {
         let ticket = &proposal.ticket;
         self.last_turn += 1;
-        let backlog = self.clients.entry(ticket.client.clone()).or_insert_with(|| Backlog {
+        let backlog = self.clients.entry(ticket.client.clone()).or_insert_with(|| ClientBacklog {
             proposals: VecDeque::new(),
             bytes: 0,
             turn: self.last_turn,

@@ -22,7 +22,7 @@ impl Executor<'_> {
         }
         self.cx.reset_budget();
         self.cx.expire_components();
-        self.locks.settle(&mut self.cx);
+        self.locks.finish_operation(&mut self.cx);
         self.cx.common.next_deadline =
             earliest_deadline(self.locks, self.cx.sessions, self.cx.components);
     }

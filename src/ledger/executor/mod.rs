@@ -37,7 +37,7 @@ impl Executor<'_> {
             _ if *seq != 0 && needs_session(request) => self.execute_once(*session, *seq, op),
             _ => self.dispatch(*session, op, 0),
         };
-        self.locks.settle(&mut self.cx);
+        self.locks.finish_operation(&mut self.cx);
         outcome
     }
 
@@ -55,7 +55,7 @@ impl Executor<'_> {
         }
         let requester = Requester { session, req, flags: 0 };
         let outcome = self.locks.acquire(&mut self.cx, key, requester, spec, None);
-        self.locks.settle(&mut self.cx);
+        self.locks.finish_operation(&mut self.cx);
         outcome
     }
 
@@ -67,7 +67,7 @@ impl Executor<'_> {
             return NO_SESSION;
         }
         let outcome = self.locks.release(&mut self.cx, key, session, token);
-        self.locks.settle(&mut self.cx);
+        self.locks.finish_operation(&mut self.cx);
         outcome
     }
 

@@ -82,7 +82,7 @@ fn finish_postponed_work(
         let mut executor = ledger.executor(None, events);
         executor.cx.reset_budget();
         executor.cx.expire_components();
-        executor.locks.settle(&mut executor.cx);
+        executor.locks.finish_operation(&mut executor.cx);
     }
     // A revocation without a grace period has always been left to the next entry.
     let has_due_locks = ledger.locks.due(now).is_some() && !matches!(op, Some(Op::Revoke { .. }));

@@ -394,7 +394,7 @@ impl LockTable {
     /// Ends an operation: makes the changes that components have requested, and processes the
     /// multi-key requests that may have become ready.
     #[inline(always)]
-    pub(crate) fn settle(&mut self, cx: &mut OpContext<'_>) {
+    pub(crate) fn finish_operation(&mut self, cx: &mut OpContext<'_>) {
         if !cx.lock_effects.is_empty() {
             for effect in std::mem::take(&mut cx.lock_effects) {
                 self.apply_effect(cx, &effect);

@@ -1,4 +1,4 @@
-//! [`Backlog`]: work on the replication table that continues in later log entries.
+//! [`GroupBacklog`]: work on the replication table that continues in later log entries.
 //!
 //! # Problem
 //!
@@ -83,13 +83,13 @@ pub struct UnsettledGroup {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct GroupBacklog {
     pub(super) tasks: BTreeSet<(LedgerTime, Task)>,
     pub(super) unsettled: BTreeMap<GroupId, UnsettledGroup>,
     pub(super) sweep: Option<Sweep>,
 }
 
-impl Backlog {
+impl GroupBacklog {
     pub(super) fn deadline(&self) -> Option<LedgerTime> {
         match self.sweep {
             Some(_) => Some(LedgerTime::default()),

@@ -14,7 +14,7 @@ use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::super::sessions::Sessions;
-use super::backlog::{Backlog, Sweep, Task, UnsettledGroup};
+use super::backlog::{GroupBacklog, Sweep, Task, UnsettledGroup};
 use super::topology::{ALL_GROUPS_TOPIC, topics_of};
 use super::{
     FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, GroupSet, Migration,
@@ -54,7 +54,7 @@ pub struct ReplicationState {
     pub(super) table: ReplicationTable,
     /// Reported positions, by group ID.
     pub(super) progress: BTreeMap<GroupId, GroupProgress>,
-    pub(super) backlog: Backlog,
+    pub(super) backlog: GroupBacklog,
     /// Change log for incremental reads: the revision and key of each changed row, oldest first.
     pub(super) changes: VecDeque<(u64, RowKey)>,
     /// `changes` contains every change after this revision.
@@ -594,7 +594,7 @@ impl ReplicationState {
             // history is void.
             *progress = GroupProgress { group, floor, events, ..Default::default() };
         }
-        self.backlog = Backlog::default();
+        self.backlog = GroupBacklog::default();
         // The nodes' cached copies of the table may contain the lost changes. Force the nodes to
         // read the whole table again.
         self.changes.clear();

@@ -292,7 +292,7 @@ impl ReplicationTable {
     /// Returns whether a replica could replace the group's primary without that primary's help.
     pub fn can_take_over(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
         replica.session.is_some()
-            && replica.is_settled()
+            && replica.is_proven_in_sync()
             && self.is_eligible(group, &replica.node)
             && self.can_report(group, &replica.node)
     }

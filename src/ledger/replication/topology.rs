@@ -119,7 +119,7 @@ impl GroupRow {
         self.replicas.iter().map(move |replica| {
             let is_reachable = replica.session.is_some()
                 || primary.is_some_and(|p| replica.is_promising || p.node == replica.node);
-            (replica.node.as_str(), replica.is_settled(), is_reachable)
+            (replica.node.as_str(), replica.is_proven_in_sync(), is_reachable)
         })
     }
 

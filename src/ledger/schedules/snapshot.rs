@@ -76,7 +76,7 @@ pub enum OrchestratorItem {
     /// The state version at which a schedule was removed, and the schedule's ID.
     #[n(3)]
     Removed(#[n(0)] u64, #[n(1)] String),
-    /// The remaining variants are the fields of [`super::sweep::Backlog`].
+    /// The remaining variants are the fields of [`super::sweep::ScheduleBacklog`].
     #[n(4)]
     OutdatedRun(#[n(0)] u64),
     #[n(5)]

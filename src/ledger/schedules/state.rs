@@ -14,7 +14,7 @@ use super::listing::TargetListing;
 use super::op::{AttemptOutcome, SkipReason};
 use super::run_index::RunIndex;
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule, Task};
-use super::sweep::Backlog;
+use super::sweep::ScheduleBacklog;
 use super::targets::TargetRecord;
 use super::tasks::{TaskRecord, TaskState};
 use super::time::{ClusterTime, EarlyTicks};
@@ -579,7 +579,7 @@ pub struct OrchestratorState {
     pub(super) paused: Option<Pause>,
     /// When the global pause was last lifted, in Unix ms.
     pub(super) resumed_ms: Option<i64>,
-    pub(super) backlog: Backlog,
+    pub(super) backlog: ScheduleBacklog,
     pub(super) schedules: BTreeMap<String, ScheduleEntry>,
     pub(super) runs: BTreeMap<u64, Run>,
     pub(super) workers: BTreeMap<u64, Worker>,

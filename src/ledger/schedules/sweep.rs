@@ -28,7 +28,7 @@ use super::state::{OrchestratorState, ScheduleEntry};
 const COUNTED_NODES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct ScheduleBacklog {
     /// Unassigned runs that are cancelled, or may have an outdated definition.
     pub(super) runs: BTreeSet<u64>,
     /// Departed workers that were asked for targets.
@@ -68,7 +68,7 @@ impl Sweep {
     }
 }
 
-impl Backlog {
+impl ScheduleBacklog {
     pub(super) fn is_empty(&self) -> bool {
         self.runs.is_empty()
             && self.listers.is_empty()

@@ -71,7 +71,7 @@ impl Fixture {
     }
 
     /// Works off the backlog. After each entry, a member that was restored just before agrees.
-    fn settle(&mut self) {
+    fn work_off_backlog(&mut self) {
         assert!(self.has_backlog());
         for _ in 0..1_000 {
             // A state with a backlog is usually too large to check itself.
@@ -134,7 +134,7 @@ fn catalog_removes_one_large_schedule_at_a_time() {
         fixture.apply(OrchOp::Cancel { run, reason: String::new(), now_ms: NOW_MS });
     });
     commit(&mut fixture, 2, vec![drop("b"), drop("a")]);
-    fixture.settle();
+    fixture.work_off_backlog();
     assert!(fixture.ledger.with_orchestrator(|state| state.runs.is_empty()));
 }
 
@@ -148,7 +148,7 @@ fn new_acl_applies_to_an_assignment_at_once() {
     let worker = workers.into_iter().max().unwrap();
     let assign = OrchOp::Assign { run: 1, revision: 1, worker, now_ms: NOW_MS, window: OPEN };
     assert_eq!(fixture.execute(SessionId(0), assign), OrchOutcome::NoEligibleNode);
-    fixture.settle();
+    fixture.work_off_backlog();
     assert!(fixture.ledger.with_orchestrator(|state| state.workers().all(|w| !w.may_run("s"))));
 }
 
@@ -161,7 +161,7 @@ fn departed_node_is_forgotten_by_every_schedule() {
         fixture.apply(trigger(&id, "w", "", None));
     }
     apply_to(&mut fixture.ledger, worker, Op::CloseSession);
-    fixture.settle();
+    fixture.work_off_backlog();
     let counts =
         fixture.ledger.with_orchestrator(|state| (state.runs.len(), state.counts.cancelled));
     assert_eq!(counts, (0, 500));
@@ -188,7 +188,7 @@ fn no_tick_starts_before_a_reset_has_reached_its_schedule() {
     fixture.apply(OrchOp::Reset { schedule: None });
     let outcome = fixture.execute(SessionId(0), claim.clone());
     assert_eq!(outcome, OrchOutcome::Busy { run: None, due: true });
-    fixture.settle();
+    fixture.work_off_backlog();
     assert!(matches!(fixture.execute(SessionId(0), claim), OrchOutcome::Claimed { .. }));
 }
 

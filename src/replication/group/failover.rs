@@ -708,7 +708,7 @@ impl ReplicaMachine {
         {
             return None;
         }
-        let is_settled = !matches!(self.host, HostRole::Initial | HostRole::Changing);
+        let has_role = !matches!(self.host, HostRole::Initial | HostRole::Changing);
         match (&group.phase, group.lease) {
             (GroupPhase::Serving, _) if !group.is_last_primary(context.name) => {
                 let promotion = group.serving()?;
@@ -723,7 +723,7 @@ impl ReplicaMachine {
             (GroupPhase::Serving, _) => Some(HostRole::Detached),
             // Keep the current role until the winner is promoted. In a switchover, the other
             // replicas thus go from the old primary to the new one without detaching.
-            (GroupPhase::Elected(_), _) if is_settled => None,
+            (GroupPhase::Elected(_), _) if has_role => None,
             _ => Some(HostRole::Detached),
         }
     }

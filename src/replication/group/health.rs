@@ -282,7 +282,7 @@ fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -
     // Any other replica that has never reached this epoch may be waiting for a snapshot.
     let needs_only_the_log = |replica: &GroupReplica| {
         let has_log = reported(group, replica, context).is_some();
-        reached(group, replica, context).is_some() || replica.is_settled() && has_log
+        reached(group, replica, context).is_some() || replica.is_proven_in_sync() && has_log
     };
     // One stalled replica is as likely to be at fault as its primary.
     blocks_writes || stalled.iter().filter(|replica| needs_only_the_log(replica)).count() >= 2

@@ -166,7 +166,7 @@ impl InSyncSet {
         let is_async = group.settings.mode == ReplicationMode::Async;
         let is_behind = |replica: &GroupReplica| {
             let position = reached(group, replica, context);
-            !replica.is_settled() || position.is_none() || is_async && position < lag.end()
+            !replica.is_proven_in_sync() || position.is_none() || is_async && position < lag.end()
         };
         let floor = context.progress(group, None).and_then(|progress| progress.floor);
         if group.others().any(|replica| replica.session.is_some() && is_behind(replica))
@@ -231,7 +231,7 @@ impl InSyncSet {
             .or(admitted.map(|admission| &admission.replica))
             .map(|replica| PrimaryOp::Admit { node: replica.node.clone(), rev: group.rev });
         let exclude = laggard.map(|node| PrimaryOp::Exclude { node });
-        // An exclusion cannot undo an admission that is still in doubt, so settle that first.
+        // An exclusion cannot undo an admission that is still in doubt, so resolve that first.
         let op = admit.or(exclude).or(change).or_else(|| self.change_replica(group, context));
         if let Some(op) = op {
             context.propose(&mut self.pacer, (), &group.name, self.epoch, op);
@@ -388,8 +388,9 @@ impl InSyncSet {
         // log has changed.
         self.admissions.retain(|_, admission| group.replicas.contains(&admission.replica));
         self.next_admission.retain(|_, at| *at > now);
-        for replica in
-            group.others().filter(|r| r.session.is_some() && !r.is_joining && !r.is_settled())
+        for replica in group
+            .others()
+            .filter(|r| r.session.is_some() && !r.is_joining && !r.is_proven_in_sync())
         {
             let position = reached(group, replica, context);
             let behind_by = now - lag.behind_since(group, position).unwrap_or(now);

@@ -194,7 +194,7 @@ impl PrimaryMachine {
         let is_current = |replica: &GroupReplica| {
             let position = reached(group, replica, context);
             replica.session.is_some()
-                && replica.is_settled()
+                && replica.is_proven_in_sync()
                 && is_link_up(group, replica, context) == Some(true)
                 && position >= self.lag.end()
                 && self.lag.behind_since(group, position).is_none()

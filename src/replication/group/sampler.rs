@@ -138,7 +138,7 @@ impl PositionSampler {
         let is_catching_up = |replica: &GroupReplica| {
             (is_primary || replica.node == context.name)
                 && replica.session.is_some()
-                && !replica.is_settled()
+                && !replica.is_proven_in_sync()
         };
         // A `sync` primary learns its replicas' positions from their confirmations.
         group.serving().is_some() && !is_in_epoch
@@ -270,9 +270,9 @@ impl PositionSampler {
 /// replica's position.
 pub(super) fn is_awaited(group: &GroupRow, context: &PollContext<'_>) -> bool {
     let primary = group.incumbent().and_then(|promotion| context.host(group, &promotion.node));
-    let is_settled = group.replica(context.name).is_some_and(|own| own.is_settled());
+    let is_proven_in_sync = group.replica(context.name).is_some_and(|own| own.is_proven_in_sync());
     primary.is_none_or(|host| host.stage != HostStage::Open)
-        || !is_settled
+        || !is_proven_in_sync
         || group.successor.is_some()
         || group.previous_members.is_some()
         || is_migrating(group, context)

@@ -425,7 +425,7 @@ impl SwitchoverMachine {
             {
                 debug_assert!(self.is_drained(), "the final position is read after the drain");
                 debug_assert!(
-                    successor.is_settled(),
+                    successor.is_proven_in_sync(),
                     "the successor must have every acknowledged write"
                 );
                 let pause = now - paused_at;

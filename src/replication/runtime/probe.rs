@@ -180,7 +180,7 @@ impl ReplicationCore {
         let name = self.session.name();
         let (Some(replica), Some(machine)) = (group.replica(name), machine) else { return true };
         let position = machine.sampler.position();
-        !replica.is_settled()
+        !replica.is_proven_in_sync()
             || matches!(position, Some(ReplicaPosition::Empty | ReplicaPosition::Resyncing))
             || driver.table().is_failing(group, name, "follow")
             // If the primary has failed, an election detaches the replica within this time.

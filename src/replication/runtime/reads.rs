@@ -117,7 +117,7 @@ impl Shards {
             }
             let is_primary = view.primaries.get(&group.name).is_some_and(|p| p.node == name);
             let is_current = |replica: &GroupReplica| {
-                replica.session == session && session.is_some() && replica.is_settled()
+                replica.session == session && session.is_some() && replica.is_proven_in_sync()
             };
             if is_primary || !group.replica(name).is_some_and(is_current) {
                 return None;

@@ -82,7 +82,7 @@ impl AcknowledgedWrites {
                 && !machine.has_just_lost_records()
                 && let Some(group) = deployment.latest_row()
                 && let Some(promotion) = group.serving().filter(|serving| serving.epoch == epoch)
-                && group.replica(name).is_some_and(|r| r.is_settled() && r.session.is_some())
+                && group.replica(name).is_some_and(|r| r.is_proven_in_sync() && r.session.is_some())
             {
                 let span = last_at - *at;
                 let bound = promotion.max_loss;

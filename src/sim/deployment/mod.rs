@@ -228,9 +228,10 @@ impl Deployment {
         self.assert_live(&mut self.names()).await;
         sleep(3 * SECOND).await;
         // A removal from the previous round may still be in progress.
-        let is_settled = self.read_ledger(|ledger| ledger.with_table(|t| t.migrations.is_empty()));
-        let mut is_sound =
-            is_settled == Some(true) && self.group().is_some_and(|group| group.in_sync() == 3);
+        let has_no_migration =
+            self.read_ledger(|ledger| ledger.with_table(|t| t.migrations.is_empty()));
+        let mut is_sound = has_no_migration == Some(true)
+            && self.group().is_some_and(|group| group.in_sync() == 3);
         for _ in 0..2 + self.below(3) {
             let fault = self.choose(&faults::LINGERING);
             is_sound &= fault.name == faults::STALLED_PRIMARY.name;

@@ -27,7 +27,7 @@ fn granted_requests(b: &mut Harness) -> Vec<u64> {
 }
 
 /// Applies entries until nothing is overdue.
-fn settle(b: &mut Harness, restarts: bool) {
+fn finish_deferred_work(b: &mut Harness, restarts: bool) {
     for _ in 0..1_000 {
         if b.ledger.next_deadline().is_none_or(|at| at > b.ledger.clock_ms()) {
             return;
@@ -56,7 +56,7 @@ fn chain_of_grants_continues_in_order_and_survives_a_snapshot() {
         let mut granted = granted_requests(&mut b);
         assert!((1..=8).contains(&granted.len()), "{granted:?}");
         assert!(matches!(b.try_acquire(a, "k40", &shared()), Outcome::Held(_)), "no overtaking");
-        settle(&mut b, restarts);
+        finish_deferred_work(&mut b, restarts);
         granted.extend(granted_requests(&mut b));
         assert_eq!(granted, Vec::from_iter(0..60));
         b.ledger.state_hash().unwrap()
@@ -88,7 +88,7 @@ fn renewal_waits_for_the_removal_of_many_expired_grants() {
     b.hold(a, "longer", &lasting(5_000));
     b.stamp.ticks_ms += 2_000;
     assert_eq!(b.request(a, Op::RenewSession), Outcome::Rejected(Rejection::ExpiryPending));
-    settle(&mut b, true);
+    finish_deferred_work(&mut b, true);
     assert!(matches!(b.request(a, Op::RenewSession), Outcome::Renewed { .. }));
     b.advance(4_000);
     assert_eq!((b.ledger.counts().locks, b.holders("longer")), (1, vec![a]));

@@ -430,7 +430,8 @@ fn replica_changes(old: &GroupReplica, new: &GroupReplica, group: &GroupRow) -> 
         } else {
             "left the in-sync set because it did not confirm writes in time"
         });
-    } else if !old.is_settled() && new.is_settled() && group.last_promotion.is_some() {
+    } else if !old.is_proven_in_sync() && new.is_proven_in_sync() && group.last_promotion.is_some()
+    {
         changes.push("is in sync");
     }
     if new.is_link_down && !old.is_link_down {

@@ -50,7 +50,7 @@ impl GroupReplica {
     }
 
     /// Returns whether the replica is in sync and proven, so that it has what the mode promises.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_proven_in_sync(&self) -> bool {
         self.in_sync && self.is_proven()
     }
 
@@ -486,7 +486,7 @@ impl GroupRow {
     /// Returns whether all replicas are running, in sync and proven. Only such a group receives
     /// shards, because their source deletes its own copies.
     pub fn is_fully_replicated(&self) -> bool {
-        self.replicas.iter().all(|replica| replica.session.is_some() && replica.is_settled())
+        self.replicas.iter().all(|replica| replica.session.is_some() && replica.is_proven_in_sync())
     }
 
     /// Returns the number of in-sync replicas.

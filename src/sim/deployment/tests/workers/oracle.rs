@@ -29,7 +29,7 @@ pub const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The time that a worker gets to reach a working cluster after it was cut off or paused.
 const RECONNECT_TIME: Duration = Duration::from_secs(6);
 /// The time in which a healed cluster must finish the runs that are due.
-const SETTLE_TIME: Duration = Duration::from_secs(200);
+const CATCH_UP_TIME: Duration = Duration::from_secs(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
@@ -231,19 +231,19 @@ impl Fleet {
     }
 
     /// Waits until every tick up to now is in its schedule's history.
-    async fn settle(&self) -> Vec<(ScheduleInfo, Vec<HistoryRecord>)> {
-        let (now_ms, deadline) = (self.deployment.wall_ms(), Instant::now() + SETTLE_TIME);
+    async fn wait_until_caught_up(&self) -> Vec<(ScheduleInfo, Vec<HistoryRecord>)> {
+        let (now_ms, deadline) = (self.deployment.wall_ms(), Instant::now() + CATCH_UP_TIME);
         let ids = lock(&self.journal).schedules.clone();
-        let is_settled = |(schedule, _): &(ScheduleInfo, _)| {
+        let is_caught_up = |(schedule, _): &(ScheduleInfo, _)| {
             (schedule.definition.every_ms == 0 || watermark(schedule) >= now_ms)
                 && schedule.runs.iter().all(|run| run.tick_ms > now_ms + 1_000)
         };
         loop {
             let read = |ledger: &Ledger| ids.iter().map(|id| read_schedule(ledger, id)).collect();
             match self.deployment.read_ledger::<Vec<_>>(read) {
-                Some(all) if all.iter().all(is_settled) => return all,
+                Some(all) if all.iter().all(is_caught_up) => return all,
                 all if Instant::now() > deadline => {
-                    let late = all.iter().flatten().find(|schedule| !is_settled(schedule));
+                    let late = all.iter().flatten().find(|schedule| !is_caught_up(schedule));
                     panic!("a schedule makes no progress: {:?}", late.map(|late| &late.0));
                 }
                 _ => sleep(SECOND).await,
@@ -253,7 +253,7 @@ impl Fleet {
 
     /// Lets the runs end, and checks all that has happened. Returns the state of each run.
     pub async fn judge(&self) -> Vec<RunState> {
-        let schedules = self.settle().await;
+        let schedules = self.wait_until_caught_up().await;
         self.read_attempts();
         let (journal, counts) = (lock(&self.journal), &self.deployment.counts);
         let records = || schedules.iter().flat_map(|(_, history)| history);
