@@ -27,6 +27,10 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+#[doc(inline)]
+pub use crate::gate::{
+    GroupGate, GroupPermit, LogAccess, RouteDenial, RoutePermit, RouteRef, WriteCallback,
+};
 pub use crate::ledger::replication::{
     AbortReason, CallbackError, DEFAULT_PRIORITY, ExitDetection, GROUP_SETTINGS, GroupConfig,
     GroupSetting, GroupSettingKind, GroupSettings, GroupSpec, LogPosition, MigrationOutcome,
