@@ -99,31 +99,16 @@ pub(super) fn close_in_child() {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::base::testing::holds_in_child;
 
     /// Returns whether `file` is still open in a forked child.
     fn is_inherited(file: &std::fs::File) -> bool {
         let (fd, original) = (file.as_raw_fd(), identity(file.as_raw_fd()).unwrap());
-        // SAFETY: the child makes two system calls and exits without running exit handlers.
-        let child = unsafe { libc::fork() };
-        if child == 0 {
-            let current = identity(fd).ok();
-            // SAFETY: see above.
-            unsafe {
-                libc::_exit(if current.is_none() {
-                    2
-                } else {
-                    i32::from(current == Some(original))
-                })
-            };
-        }
-        let mut code = -1;
-        // SAFETY: `child` was just forked, and `code` is writable.
-        unsafe { libc::waitpid(child, &mut code, 0) };
         assert!(
-            libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2,
-            "the descriptor number must stay in use in the child"
+            holds_in_child(|| identity(fd).is_ok()),
+            "the number must stay in use in the child"
         );
-        libc::WEXITSTATUS(code) == 1
+        holds_in_child(|| identity(fd).ok() == Some(original))
     }
 
     #[test]

@@ -11,7 +11,7 @@
 use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use super::platform::{self, Inode};
 
@@ -32,11 +32,9 @@ pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
     Ok(platform::inode(unsafe { BorrowedFd::borrow_raw(fd) })?.identity)
 }
 
-/// Returns the number of descriptors that the process may open, if it is known.
+/// Returns the number of descriptors that the process may open, if it is limited.
 pub fn limit() -> Option<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer refers to a live `rlimit`.
-    (unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0).then_some(limit.rlim_cur)
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
 /// Moves `fd` to a descriptor above 2, if necessary. A host that daemonizes closes descriptors 0 to
@@ -45,13 +43,7 @@ pub(crate) fn move_above_stdio(fd: OwnedFd) -> io::Result<OwnedFd> {
     if fd.as_raw_fd() > libc::STDERR_FILENO {
         return Ok(fd);
     }
-    // SAFETY: `fd` is open, and the call takes no pointers.
-    let moved = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
-    if moved < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: `moved` is a new, open descriptor with no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(moved) })
+    Ok(rustix::io::fcntl_dupfd_cloexec(fd, 3)?)
 }
 
 impl Descriptor {

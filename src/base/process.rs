@@ -9,6 +9,9 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::Builder;
 
+use rustix::io::Errno;
+use rustix::process::{Gid, Pid, getegid, geteuid, getgroups, test_kill_process};
+
 use super::error::{Error, Result};
 use super::platform;
 #[cfg(test)]
@@ -33,13 +36,9 @@ pub fn id() -> u32 {
     std::process::id()
 }
 
-/// Returns the name of this machine, or an empty string if it is unknown.
+/// Returns the name of this machine.
 pub fn host_name() -> String {
-    let mut name = [0u8; 256];
-    // SAFETY: the buffer is valid for the given length.
-    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
-    let length = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
-    String::from_utf8_lossy(&name[..length]).into_owned()
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Describes this process to an operator, as `HOST pid N`.
@@ -57,10 +56,8 @@ pub fn has_exited(pid: u32) -> bool {
     if simulated_thread::is_enabled() {
         return simulated_thread::has_exited(pid);
     }
-    let Some(pid) = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 0) else { return false };
-    // SAFETY: signal 0 only tests for existence, and a positive PID names a single process.
-    let has_failed = unsafe { libc::kill(pid, 0) } != 0;
-    has_failed && std::io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
 }
 
 /// Returns the fork generation, which is incremented in every forked child. Costs one atomic load.
@@ -147,21 +144,10 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn current() -> Result<Credentials> {
-        let count_of = |returned: libc::c_int| {
-            usize::try_from(returned).map_err(|_| {
-                Error::io("cannot read the process's groups", &std::io::Error::last_os_error())
-            })
-        };
-        // SAFETY: with a size of 0, `getgroups` only returns the number of groups.
-        let count = unsafe { libc::getgroups(0, std::ptr::null_mut()) };
-        let mut groups = vec![0; count_of(count)?];
-        // SAFETY: `groups` has space for `count` IDs.
-        let count = unsafe { libc::getgroups(count, groups.as_mut_ptr()) };
-        groups.truncate(count_of(count)?);
-        // SAFETY: these calls have no preconditions and cannot fail.
-        let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
-        groups.push(group);
-        Ok(Credentials { user, groups })
+        let groups = getgroups()
+            .map_err(|error| Error::io("cannot read the process's groups", &error.into()))?;
+        let groups = groups.into_iter().chain([getegid()]).map(Gid::as_raw).collect();
+        Ok(Credentials { user: geteuid().as_raw(), groups })
     }
 }
 
@@ -234,6 +220,7 @@ impl Drop for BlockedSignals {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::base::testing::holds_in_child;
 
     #[test]
     fn spawned_thread_blocks_signals() {
@@ -252,16 +239,7 @@ mod tests {
     fn fork_increments_the_generation() {
         watch_forks();
         let before = generation();
-        // SAFETY: the child only reads an atomic and exits.
-        let child = unsafe { libc::fork() };
-        if child == 0 {
-            // SAFETY: `_exit` runs no handlers of the test process.
-            unsafe { libc::_exit(i32::from(generation() == before)) };
-        }
-        let mut code = -1;
-        // SAFETY: `child` was just forked, and `code` is writable.
-        unsafe { libc::waitpid(child, &mut code, 0) };
-        assert_eq!(code, 0);
+        assert!(holds_in_child(|| generation() != before));
         assert!(check_generation(before).is_ok());
     }
 }

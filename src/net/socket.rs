@@ -93,17 +93,10 @@ pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStre
 #[cfg(test)]
 #[allow(clippy::unwrap_used, unsafe_code)]
 mod tests {
-    use super::*;
+    use rustix::io::{FdFlags, fcntl_getfd};
+    use rustix::net::sockopt;
 
-    fn get(fd: std::os::fd::RawFd, level: i32, option: i32) -> i32 {
-        let (mut value, mut size) = (0i32, size_of::<i32>() as libc::socklen_t);
-        // SAFETY: both pointers are valid, and `size` is the size of `value`.
-        assert_eq!(
-            unsafe { libc::getsockopt(fd, level, option, (&raw mut value).cast(), &mut size) },
-            0
-        );
-        value
-    }
+    use super::*;
 
     #[test]
     fn sockets_have_options_and_avoid_stdio() {
@@ -120,17 +113,13 @@ mod tests {
             let (accepted, _) = listener.accept().await.unwrap();
             assert_eq!(accepted.as_raw_fd(), 0, "the kernel allocates the lowest descriptor");
             let accepted = prepare(accepted, &TcpOptions::default()).unwrap();
-            for fd in [dialled.as_raw_fd(), accepted.as_raw_fd()] {
-                assert!(fd > 2);
-                assert_eq!(get(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY), 1);
+            for stream in [&dialled, &accepted] {
+                assert!(stream.as_raw_fd() > 2);
+                assert_eq!(sockopt::tcp_nodelay(stream), Ok(true));
                 #[cfg(linux_api)]
-                assert_eq!(get(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT), 10_000);
-                assert_eq!(get(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE), 1);
-                // SAFETY: reads a flag of an open descriptor.
-                assert_eq!(
-                    unsafe { libc::fcntl(fd, libc::F_GETFD) } & libc::FD_CLOEXEC,
-                    libc::FD_CLOEXEC
-                );
+                assert_eq!(sockopt::tcp_user_timeout(stream), Ok(10_000));
+                assert_eq!(sockopt::socket_keepalive(stream), Ok(true));
+                assert_eq!(fcntl_getfd(stream), Ok(FdFlags::CLOEXEC));
             }
             assert!(dialled.peer_addr().is_ok() && accepted.peer_addr().is_ok());
         });

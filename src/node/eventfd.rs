@@ -4,12 +4,12 @@
 //! the number. All eventfds share one inode, so [`Descriptor`] cannot tell them apart. They also
 //! need write(2), which succeeds on a file that takes the number just after the check.
 
-#![allow(unsafe_code)]
-
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
+
+use rustix::net::{RecvFlags, SendFlags};
 
 use crate::base::descriptor::{Descriptor, move_above_stdio};
 use crate::base::{Error, Result};
@@ -52,25 +52,23 @@ impl EventFd {
     }
 
     #[cfg(test)]
+    #[expect(unsafe_code, reason = "the host gets only the number")]
     pub(super) fn is_readable(fd: RawFd) -> bool {
-        let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        // SAFETY: passes one valid `pollfd` and a count of 1.
-        unsafe { libc::poll(&mut poll, 1, 0) == 1 }
+        // SAFETY: the caller's node keeps the descriptor open.
+        let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
+        rustix::net::recv(socket, &mut [0u8], RecvFlags::PEEK).is_ok()
     }
 }
 
 /// Ignores errors. Raises no SIGPIPE if the host has closed the other end.
 fn send_byte(socket: &File) {
-    let byte = [1u8];
-    // SAFETY: the buffer has the stated length, and outlives the call.
-    unsafe { libc::send(socket.as_raw_fd(), byte.as_ptr().cast(), 1, libc::MSG_NOSIGNAL) };
+    // rustix does not name this flag on macOS.
+    _ = rustix::net::send(socket, &[1], SendFlags::from_bits_retain(libc::MSG_NOSIGNAL as u32));
 }
 
 /// Ignores errors.
 fn receive_byte(socket: &File) {
-    let mut byte = [0u8];
-    // SAFETY: the buffer is writable, and has the stated length.
-    unsafe { libc::recv(socket.as_raw_fd(), byte.as_mut_ptr().cast(), 1, 0) };
+    _ = rustix::net::recv(socket, &mut [0u8], RecvFlags::empty());
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use rustix::fs::OFlags;
+
 use super::disk::OsDisk;
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::descriptor::Descriptor;
@@ -34,7 +36,7 @@ impl DirectoryLock {
         let disk = OsDisk::open(path)
             .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
         let directory = HeldLock::new(disk.dir().and_then(File::try_clone), path)?;
-        let file = match disk.file(LOCK_FILE, 0) {
+        let file = match disk.file(LOCK_FILE, OFlags::empty()) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             file => Some(HeldLock::new(file, path)?),
         };

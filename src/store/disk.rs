@@ -1,16 +1,13 @@
 //! File access within one directory. [`Disk`] is a trait so that tests can inject disk faults.
 
-#![allow(unsafe_code)]
-
-use std::ffi::CString;
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 use crate::base::descriptor::{Descriptor, move_above_stdio};
 use crate::base::platform;
@@ -164,10 +161,8 @@ impl OsDisk {
     /// # Errors
     /// Any OS error. A symbolic link is rejected.
     pub fn open(path: &Path) -> io::Result<OsDisk> {
-        let name = c_string(path.as_os_str().as_bytes())?;
-        let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_CLOEXEC;
-        // SAFETY: `name` is NUL-terminated and outlives the call.
-        let dir = unsafe { own_descriptor(libc::open(name.as_ptr(), flags)) }?;
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let dir = move_above_stdio(rustix::fs::openat(CWD, path, flags, Mode::empty())?)?;
         Ok(OsDisk { dir: Descriptor::new(File::from(dir))?, path: path.to_owned() })
     }
 
@@ -184,19 +179,16 @@ impl OsDisk {
     /// # Errors
     /// Any OS error.
     pub fn lock_file(&self, name: &str) -> io::Result<File> {
-        self.file(name, libc::O_CREAT)
+        self.file(name, OFlags::CREATE)
     }
 
-    pub(super) fn file(&self, name: &str, flags: libc::c_int) -> io::Result<File> {
+    pub(super) fn file(&self, name: &str, flags: OFlags) -> io::Result<File> {
         if name.contains('/') {
             return Err(io::Error::new(ErrorKind::InvalidInput, "file name contains a slash"));
         }
-        let c_name = c_string(name.as_bytes())?;
-        let flags = flags | libc::O_RDWR | libc::O_NOFOLLOW | libc::O_CLOEXEC | libc::O_NONBLOCK;
-        // SAFETY: the directory is open and the name NUL-terminated.
-        let file = File::from(unsafe {
-            own_descriptor(libc::openat(self.dir()?.as_raw_fd(), c_name.as_ptr(), flags, 0o600))
-        }?);
+        let flags = flags | OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
+        let file = rustix::fs::openat(self.dir()?, name, flags, Mode::RUSR | Mode::WUSR)?;
+        let file = File::from(move_above_stdio(file)?);
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(ErrorKind::InvalidInput, "not a regular file"));
         }
@@ -204,52 +196,25 @@ impl OsDisk {
     }
 }
 
-fn c_string(bytes: &[u8]) -> io::Result<CString> {
-    CString::new(bytes)
-        .map_err(|_| io::Error::new(ErrorKind::InvalidInput, "path contains a NUL byte"))
-}
-
-/// Takes ownership of a descriptor returned by a system call. Descriptors 0 to 2 belong to the
-/// host, so such a descriptor is moved to a higher number.
-///
-/// # Safety
-/// `fd` must be negative with `errno` set, or an open descriptor with no other owner.
-unsafe fn own_descriptor(fd: libc::c_int) -> io::Result<OwnedFd> {
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the caller guarantees that `fd` is open and has no other owner.
-    move_above_stdio(unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
-/// Converts the result of a system call that returns 0 or -1.
-fn check_return_code(code: libc::c_int) -> io::Result<()> {
-    if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
 impl Disk for OsDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OsFile(Descriptor::new(self.file(name, 0)?)?)))
+        Ok(Arc::new(OsFile(Descriptor::new(self.file(name, OFlags::empty())?)?)))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.file(name, libc::O_CREAT | libc::O_EXCL)?;
+        let file = self.file(name, OFlags::CREATE | OFlags::EXCL)?;
         // The log relies on overwriting its segments even if the disk is full.
         platform::disable_copy_on_write(&file);
         Ok(Arc::new(OsFile(Descriptor::new(file)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to, dir) =
-            (c_string(from.as_bytes())?, c_string(to.as_bytes())?, self.dir()?.as_raw_fd());
-        // SAFETY: both names are NUL-terminated, the directory is open.
-        check_return_code(unsafe { libc::renameat(dir, from.as_ptr(), dir, to.as_ptr()) })
+        let dir = self.dir()?;
+        Ok(rustix::fs::renameat(dir, from, dir, to)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let (name, dir) = (c_string(name.as_bytes())?, self.dir()?.as_raw_fd());
-        // SAFETY: the name is NUL-terminated, the directory is open.
-        check_return_code(unsafe { libc::unlinkat(dir, name.as_ptr(), 0) })
+        Ok(rustix::fs::unlinkat(self.dir()?, name, AtFlags::empty())?)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -267,14 +232,8 @@ impl Disk for OsDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let dir = self.dir()?.as_raw_fd();
-        let mut stats = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the directory is open. `stats` is writable, and is not read if the call fails.
-        let stats = unsafe {
-            check_return_code(libc::fstatvfs(dir, stats.as_mut_ptr()))?;
-            stats.assume_init()
-        };
-        Ok((stats.f_bavail as u64).saturating_mul(stats.f_frsize as u64))
+        let stats = rustix::fs::fstatvfs(self.dir()?)?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn path(&self) -> &Path {
@@ -322,6 +281,8 @@ impl DiskFile for OsFile {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::base::testing::holds_in_child;
+    use std::os::fd::AsRawFd;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
@@ -354,23 +315,15 @@ mod tests {
     }
 
     #[test]
+    #[expect(unsafe_code, reason = "no safe call closes a descriptor that nothing owns")]
     fn standard_descriptors_are_never_used() {
         // Use a child process, so that the test process keeps its own descriptors.
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().to_owned();
-        // SAFETY: the child only makes system calls and small allocations, then calls `_exit`.
-        let child = unsafe { libc::fork() };
-        if child == 0 {
+        assert!(holds_in_child(|| {
             // SAFETY: closes the child's own standard input.
             unsafe { libc::close(0) };
-            let safe = OsDisk::open(&path)
-                .is_ok_and(|disk| disk.dir().is_ok_and(|dir| dir.as_raw_fd() > 2));
-            // SAFETY: `F_GETFD` is harmless on a closed descriptor, and `_exit` runs no handlers.
-            unsafe { libc::_exit(i32::from(!(safe && libc::fcntl(0, libc::F_GETFD) == -1))) };
-        }
-        let mut code = -1;
-        // SAFETY: `child` is the process forked above, and `code` is writable.
-        unsafe { libc::waitpid(child, &mut code, 0) };
-        assert_eq!(code, 0);
+            let disk = OsDisk::open(dir.path()).unwrap();
+            disk.dir().unwrap().as_raw_fd() > 2 && File::open(dir.path()).unwrap().as_raw_fd() == 0
+        }));
     }
 }

@@ -1,16 +1,18 @@
-//! The Linux implementation. It must work with glibc 2.17, so it uses syscall(2) for the system
-//! calls that have no wrapper in that version.
+//! The Linux implementation. It must work with glibc 2.17, which lacks wrappers for several system
+//! calls. rustix makes those calls without libc.
 
-use std::ffi::{CStr, c_int, c_long, c_void};
+use std::ffi::{CStr, c_void};
 use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::os::fd::{BorrowedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, StatxFlags};
+use rustix::fs::{AtFlags, FallocateFlags, IFlags, StatxFlags};
+use rustix::io::Errno;
+use rustix::thread::{MembarrierCommand, membarrier};
 
 use super::{ClockFn, Inode};
 
@@ -76,14 +78,13 @@ pub(crate) fn pid_namespace() -> u64 {
 
 /// Returns a nonzero ID that no other live thread of this process has.
 pub(crate) fn thread_id() -> u32 {
-    // SAFETY: the call has no arguments and cannot fail.
-    unsafe { libc::syscall(libc::SYS_gettid) as u32 }
+    rustix::thread::gettid().as_raw_pid() as u32
 }
 
 /// Returns whether this process certainly has no thread whose [`thread_id`] is `id`.
 pub(crate) fn has_thread_exited(id: u32) -> bool {
     // SAFETY: signal 0 is never delivered; it only checks that the thread exists.
-    let result = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), id, 0) };
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, std::process::id(), id, 0) };
     result != 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
 }
 
@@ -103,23 +104,14 @@ pub(crate) fn stack_bounds() -> Option<Range<usize>> {
     }
 }
 
-fn membarrier(command: c_long) -> io::Result<()> {
-    // SAFETY: membarrier(2) accesses no user memory. Both commands require `flags` and `cpu_id` to
-    // be 0.
-    let result = unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
 /// Enables [`process_barrier`]. Fails on an old kernel, or under a seccomp filter.
 pub(crate) fn register_process_barrier() -> io::Result<()> {
-    const MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED: c_long = 1 << 4;
-    membarrier(MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED)
+    Ok(membarrier(MembarrierCommand::RegisterPrivateExpedited)?)
 }
 
 /// Issues a full memory barrier on every thread of this process.
 pub(crate) fn process_barrier() -> io::Result<()> {
-    const MEMBARRIER_CMD_PRIVATE_EXPEDITED: c_long = 1 << 3;
-    membarrier(MEMBARRIER_CMD_PRIVATE_EXPEDITED)
+    Ok(membarrier(MembarrierCommand::PrivateExpedited)?)
 }
 
 /// Makes the kernel zero a mapping in every child process, and returns whether it will.
@@ -172,55 +164,40 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
 /// Allocates disk blocks for a range of `file`, and extends the file to cover it. Returns false if
 /// the file system does not support preallocation.
 pub(crate) fn preallocate(file: &File, bytes: Range<u64>) -> io::Result<bool> {
-    let (offset, length) = (bytes.start as libc::off_t, (bytes.end - bytes.start) as libc::off_t);
-    // SAFETY: the descriptor is open.
-    if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, length) } == 0 {
-        return Ok(true);
-    }
-    match io::Error::last_os_error() {
-        e if e.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(false),
-        e => Err(e),
+    match rustix::fs::fallocate(file, FallocateFlags::empty(), bytes.start, bytes.end - bytes.start)
+    {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
 const BTRFS: u32 = 0x9123_683e;
-/// The inode flag of `chattr +C`; see ioctl_iflags(2).
-const FS_NOCOW_FL: c_int = 0x0080_0000;
 
 /// Returns the magic number of the file system that holds `file`.
 fn file_system(file: &File) -> Option<u32> {
-    let mut status = MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: the descriptor is open. `status` is writable, and is read only after a success.
-    unsafe {
-        (libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) == 0)
-            .then(|| status.assume_init().f_type as u32)
-    }
+    Some(rustix::fs::fstatfs(file).ok()?.f_type as u32)
 }
 
-/// Returns the inode flags of `file`, if it is on Btrfs.
-fn btrfs_flags(file: &File) -> Option<c_int> {
+/// Returns the inode flags of `file`, if it is on Btrfs; see ioctl_iflags(2).
+fn btrfs_flags(file: &File) -> Option<IFlags> {
     file_system(file).filter(|magic| *magic == BTRFS)?;
-    let mut flags: c_int = 0;
-    // SAFETY: the descriptor is open, and the request writes one `int`.
-    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) };
-    (result == 0).then_some(flags)
+    rustix::fs::ioctl_getflags(file).ok()
 }
 
 /// Returns whether `file` has copy-on-write, on a file system that can do without it.
 pub(crate) fn has_optional_copy_on_write(file: &File) -> bool {
-    btrfs_flags(file).is_some_and(|flags| flags & FS_NOCOW_FL == 0)
+    btrfs_flags(file).is_some_and(|flags| !flags.contains(IFlags::NOCOW))
 }
 
 /// Makes the file system overwrite the empty `file` in place, if it can.
 pub(crate) fn disable_copy_on_write(file: &File) {
-    const FS_COMPR_FL: c_int = 0x4;
-    const FS_NOCOMP_FL: c_int = 0x400;
+    const FS_NOCOMP_FL: IFlags = IFlags::from_bits_retain(0x400);
     let Some(flags) = btrfs_flags(file) else { return };
     // Btrfs rejects the flag while the file has inherited a setting for compression.
-    let plain = flags & !(FS_COMPR_FL | FS_NOCOMP_FL);
-    for flags in [plain, plain | FS_NOCOW_FL] {
-        // SAFETY: the descriptor is open, and the request reads one `int`.
-        unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) };
+    let plain = flags.difference(IFlags::COMPRESSED | FS_NOCOMP_FL);
+    for flags in [plain, plain | IFlags::NOCOW] {
+        _ = rustix::fs::ioctl_setflags(file, flags);
     }
 }
 
@@ -248,9 +225,9 @@ pub(crate) fn is_on_local_file_system(file: &File) -> bool {
 /// needs no descriptor, and forked children do not inherit it.
 #[cfg(feature = "cluster")]
 pub(crate) fn keep_open_until_exit(file: &File) -> io::Result<()> {
+    let fd = std::os::fd::AsRawFd::as_raw_fd(file);
     // SAFETY: the kernel chooses the address of the mapping, which is never accessed.
     unsafe {
-        let fd = file.as_raw_fd();
         let start = libc::mmap(std::ptr::null_mut(), 1, libc::PROT_NONE, libc::MAP_SHARED, fd, 0);
         if start == libc::MAP_FAILED || libc::madvise(start, 1, libc::MADV_DONTFORK) != 0 {
             return Err(io::Error::last_os_error());

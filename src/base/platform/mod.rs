@@ -6,6 +6,10 @@
 //! unavailable, and the caller behaves as on a Linux kernel that lacks the facility. The `portable`
 //! feature selects `portable.rs` on Linux, so that the tests can exercise it.
 //! `docs/getting-started/install.md` lists the differences that users can observe.
+//!
+//! Throughout the core, a system call goes through std, or else through a safe function of rustix.
+//! libc remains for what has no safe wrapper, and for the clocks. rustix bypasses libc, so tools
+//! that replace libc's functions, such as faketime and the sanitizers, would miss those calls.
 
 #![allow(unsafe_code)]
 

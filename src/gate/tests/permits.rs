@@ -1,6 +1,7 @@
 //! Tests of permits, write classes, modes, drains and closing.
 
 use super::*;
+use crate::base::testing::holds_in_child;
 use crate::gate::writer::{enter, finish, leave, precommit};
 
 #[test]
@@ -226,27 +227,12 @@ fn gates_are_closed_in_a_forked_child() {
     let mut disabled = rig(&[("gate.mode", "disabled")]);
     let mut permit = enter(r.publisher.cell(), WriteClass::Client).unwrap();
     let (cell, other) = (r.publisher.cell(), disabled.publisher.cell());
-    // SAFETY: the child only accesses gates, then exits without running any other test code.
-    #[allow(unsafe_code)]
-    let child = unsafe { libc::fork() };
-    if child == 0 {
-        let closed = cell.enter().is_err_and(|r| r == DenialReason::Forked)
+    assert!(holds_in_child(|| {
+        cell.enter().is_err_and(|r| r == DenialReason::Forked)
             && other.enter().is_err_and(|r| r == DenialReason::Forked)
             && cell.check().is_err_and(|r| r == DenialReason::Forked)
-            && finish(&mut permit) == Verdict::Uncertain;
-        // SAFETY: as above.
-        #[allow(unsafe_code)]
-        unsafe {
-            libc::_exit(i32::from(!closed))
-        };
-    }
-    let mut code = -1;
-    // SAFETY: `child` was just forked, and `code` is writable.
-    #[allow(unsafe_code)]
-    unsafe {
-        libc::waitpid(child, &mut code, 0)
-    };
-    assert_eq!(code, 0);
+            && finish(&mut permit) == Verdict::Uncertain
+    }));
     assert_eq!(finish(&mut permit), Verdict::Held, "the parent is unaffected");
     disabled.publisher.close(&mut Vec::new());
 }

@@ -41,6 +41,7 @@ impl WatchdogDevices {
 /// Does not open the device, which would arm it.
 fn check_writable(path: &str) -> io::Result<()> {
     let path = CString::new(path)?;
+    // Before Linux 5.8, rustix's `accessat` fails in a process that has changed its effective IDs.
     // SAFETY: the path is NUL-terminated and outlives the call.
     match unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK, libc::AT_EACCESS) } {
         0 => Ok(()),
