@@ -12,10 +12,11 @@ use super::bounds::{
     ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, REQUEST_NAMES_MAX, check_bytes, check_count,
     check_node_name,
 };
-use super::command::{LogEntry, Op, REVOKE_REASON_MAX, Request, Spec};
+use super::command::{LogEntry, Op, Request};
 use super::components::ComponentOp;
 use super::outcome::Outcome;
 use super::rejection::Rejection;
+use super::spec::{REVOKE_REASON_MAX, Spec};
 
 /// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
 #[cfg(test)]

@@ -15,6 +15,9 @@ pub const KEYS_MAX: usize = 256;
 pub const REQUEST_NAMES_MAX: usize = 2_048;
 /// Maximum number of holders of a shared lock or a semaphore.
 pub const HOLDERS_MAX: u32 = 1_024;
+/// Maximum number of locks or grants in one client query. This bounds how long a query occupies the
+/// member's consensus thread.
+pub const PAGE_MAX: u64 = 4_096;
 /// Maximum length of a cron expression, in bytes.
 pub const CRON_MAX: usize = 1024;
 /// Maximum number of labels of a worker.

@@ -11,6 +11,7 @@ use crate::base::{Key, SessionId, Token};
 use super::acl::ClientOp;
 use super::clock::Stamp;
 use super::components::ComponentOp;
+use super::spec::{Spec, WaitLimit};
 
 /// A log entry: a timestamp and a batch of operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -38,75 +39,6 @@ pub struct Request {
     /// The operation.
     pub op: Op,
 }
-
-/// The sharing mode of a lock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LockMode {
-    /// A single holder.
-    #[default]
-    Exclusive,
-    /// Up to [`super::HOLDERS_MAX`] shared holders. Conflicts with an exclusive holder.
-    Shared,
-    /// A counting semaphore: the grant takes `units` of its `limit` units. All users of the key
-    /// must specify the same limit.
-    Semaphore {
-        /// Number of units that this grant takes; at least 1.
-        units: u32,
-        /// The semaphore's capacity.
-        limit: u32,
-    },
-}
-
-/// How a grant is renewed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum RenewalMode {
-    /// Each session renewal also renews the grant. The grant expires if the session is not renewed
-    /// within the grant's TTL.
-    #[default]
-    Session,
-    /// Only [`Op::Renew`] renews the grant. Even so, the grant cannot outlive its session.
-    Manual,
-    /// Like `Session`, but for a gate's lease. If the lease is revoked, the gate may still be
-    /// admitting writes. The ledger therefore reassigns the lease only after the holder has
-    /// released the lease or the lease has expired.
-    Gate,
-}
-
-/// The requested parameters of a grant.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Spec {
-    /// Exclusive, shared or semaphore.
-    pub mode: LockMode,
-    /// The grant's TTL, in ms.
-    pub ttl_ms: u32,
-    /// How the grant is renewed.
-    pub renew: RenewalMode,
-    /// The lock-delay, in ms: how long the key stays unavailable after this grant expires or is
-    /// forcibly released. It does not apply after a normal release.
-    pub lock_delay_ms: u32,
-    /// Opaque holder-defined data, visible to anyone who queries the lock.
-    pub metadata: Vec<u8>,
-}
-
-impl Default for Spec {
-    fn default() -> Spec {
-        Spec {
-            mode: LockMode::Exclusive,
-            ttl_ms: 10_000,
-            renew: RenewalMode::Session,
-            lock_delay_ms: 0,
-            metadata: Vec::new(),
-        }
-    }
-}
-
-/// Maximum length of the reason in [`Op::Revoke`], in bytes.
-pub const REVOKE_REASON_MAX: usize = 256;
-
-/// Lock wait timeout, in ms. `None` or 0 means do not wait. `u64::MAX` means wait for the lifetime
-/// of the session.
-pub type WaitLimit = Option<u64>;
 
 /// A ledger operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -178,7 +110,7 @@ pub enum Op {
         ttl_ms: u32,
     },
     /// Forcibly releases a lock. Intended for operators. A gate's lease does not become free at
-    /// once; see [`RenewalMode::Gate`].
+    /// once; see [`super::RenewalMode::Gate`].
     ForceRelease {
         /// The lock.
         key: Key,
@@ -196,7 +128,7 @@ pub enum Op {
         key: Key,
         /// The token of the grant to revoke; `None` revokes all grants of the lock.
         token: Option<Token>,
-        /// The reason shown to the holder; at most [`REVOKE_REASON_MAX`] bytes.
+        /// The reason shown to the holder; at most [`super::REVOKE_REASON_MAX`] bytes.
         reason: String,
         /// Grace period after which the lock is forcibly released, in ms; `None` never forces a
         /// release. A later `Revoke` can make the forced release earlier, but cannot postpone it.

@@ -14,6 +14,7 @@ use super::acl::{Acl, Caller};
 use super::common::CommonState;
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
+use super::locks::{Eligibility, LockChange, LockEffect, LockHolder};
 use super::recovery::Recovery;
 use super::rejection::Rejection;
 use super::schedules::OrchestratorState;
@@ -197,48 +198,6 @@ pub trait Component: Send {
     fn session_cost(&self, _session: SessionId) -> Duration {
         Duration::ZERO
     }
-}
-
-/// Whether the components allow a session to be granted a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Eligibility {
-    /// The normal granting rules apply.
-    Unrestricted,
-    /// The session is the only one that may be granted the lock, regardless of arrival order.
-    Chosen,
-    /// The session is not currently eligible, but may wait for the lock.
-    Excluded,
-}
-
-/// What a component's operation requires of a lock.
-#[derive(Debug)]
-pub enum LockEffect {
-    /// Recheck the wait queue, because eligibility has changed.
-    Recheck(Key),
-    /// Forcibly revoke the lock's grants.
-    Revoke(Key),
-    /// End this session's grant at once, because its process has exited.
-    Release(Key, SessionId),
-}
-
-/// What has happened to a lock.
-#[derive(Clone, Copy, Debug)]
-pub enum LockChange {
-    /// The lock is now held under this token, or is free.
-    Holder(Option<Token>),
-    /// The lock has been released by force. It may have been free already.
-    Revoked,
-    /// A lock-delay lasts until this time.
-    Delayed(LedgerTime),
-}
-
-/// The holder of a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LockHolder {
-    /// The session that holds the lock.
-    pub session: SessionId,
-    /// The grant's fencing token.
-    pub token: Token,
 }
 
 /// The other components that a component may use. [`super::components`] lists them for each.

@@ -11,8 +11,9 @@ use crate::base::text::variant_names;
 
 use super::bounds::{HOLDERS_MAX, KEYS_MAX};
 use super::budget::{INSPECTIONS_PER_ITEM, ITEM_COST, TRACKED_CHANGE_ITEMS, items_for_key};
-use super::command::{Op, Request, WaitLimit};
+use super::command::{Op, Request};
 use super::locks::EXPIRIES_PER_RENEWAL;
+use super::spec::WaitLimit;
 use super::state::Ledger;
 use crate::base::key::KEY_MAX;
 use crate::base::{Key, SessionId};

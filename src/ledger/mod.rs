@@ -18,6 +18,7 @@ mod clock;
 mod command;
 mod common;
 mod component;
+mod component_calls;
 mod components;
 mod context;
 mod cost;
@@ -46,6 +47,7 @@ pub mod replication;
 pub mod schedules;
 mod sessions;
 mod snapshot;
+mod spec;
 mod state;
 mod summary;
 #[cfg(any(test, tenure_fuzz, tenure_cost))]
@@ -56,8 +58,8 @@ mod view;
 mod watch_registry;
 
 pub use acl::{
-    ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, Caller, ClientOp, ClientUsage,
-    Permission, Resource,
+    ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, Caller, ClientOp, Permission,
+    Resource,
 };
 pub(crate) use acl::{Demand, check_quota_of, missing_serve, quota_of};
 #[cfg(test)]
@@ -65,14 +67,12 @@ pub(crate) use admission::LATEST_LEVEL_MARKER;
 pub(crate) use bounds::limit_to_usize;
 pub use bounds::{
     CRON_MAX, ENTRY_MAX, HOLDERS_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, OPERATION_MAX,
-    REQUEST_NAMES_MAX, RETRY_ON_MAX, TEXT_MAX,
+    PAGE_MAX, REQUEST_NAMES_MAX, RETRY_ON_MAX, TEXT_MAX,
 };
 pub(crate) use claims::check_tick;
 pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
 pub use clock::Stamp;
-pub use command::{
-    LockMode, LogEntry, Op, REVOKE_REASON_MAX, RenewalMode, Request, Spec, WaitLimit,
-};
+pub use command::{LogEntry, Op, Request};
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
 pub use cost::ENTRY_BUDGET;
 pub use decisions::{Decision, DecisionDigest};
@@ -91,9 +91,10 @@ pub use issued_leases::{
 pub use outcome::{LockConflict, OpResult, Outcome, TerminationReason, WaitAbortReason};
 pub use params::Params;
 pub(crate) use pattern_map::PatternMap;
-pub use reads::{PAGE_MAX, PAGE_ROWS, Query, QueryResult};
+pub use reads::{PAGE_ROWS, Query, QueryResult};
 pub use rejection::{InvalidField, LimitKind, Rejection};
 pub use snapshot::Restore;
+pub use spec::{LockMode, REVOKE_REASON_MAX, RenewalMode, Spec, WaitLimit};
 #[cfg(test)]
 pub(crate) use state::RECORDED_ENTRIES;
 pub use state::{Ledger, LogId};
@@ -101,8 +102,8 @@ pub use summary::LedgerSummary;
 #[cfg(any(test, tenure_fuzz, tenure_cost))]
 pub(crate) use testing::bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub use view::{
-    BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,
-    LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant, SessionInfo, WaiterView,
-    WatchStart,
+    BusiestLocks, ClientUsage, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView,
+    KeyPattern, LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant, SessionInfo,
+    WaiterView, WatchStart,
 };
 pub use watch_registry::WatchRegistry;

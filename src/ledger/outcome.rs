@@ -12,9 +12,7 @@ use crate::base::tagged;
 use crate::base::{SessionId, Token, WireError};
 
 use super::components::ComponentOutcome;
-use super::issued_leases::IssuedLeaseOutcome;
 use super::rejection::Rejection;
-use super::replication::{ReplicationOutcome, ReplicationRejection};
 
 /// The result of an operation, as sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;
@@ -161,29 +159,4 @@ pub enum Outcome {
         /// The first session of the next batch; `None` if there are no more.
         next: Option<SessionId>,
     },
-}
-
-impl Outcome {
-    /// Redacts the current holder's token from the outcome.
-    pub(crate) fn without_holder(self) -> Outcome {
-        match self {
-            Outcome::NotHolder { .. } => Outcome::NotHolder { current: Token(0) },
-            Outcome::Component(ComponentOutcome::IssuedLeases(
-                IssuedLeaseOutcome::NotGranter { .. },
-            )) => {
-                Outcome::Component(ComponentOutcome::IssuedLeases(IssuedLeaseOutcome::NotGranter {
-                    current: Token(0),
-                }))
-            }
-            Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Rejected(
-                ReplicationRejection::NotPrimary { .. },
-            ))) => {
-                let rejection = ReplicationRejection::NotPrimary { current: None };
-                Outcome::Component(ComponentOutcome::Replication(ReplicationOutcome::Rejected(
-                    rejection,
-                )))
-            }
-            other => other,
-        }
-    }
 }

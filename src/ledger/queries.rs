@@ -5,7 +5,7 @@
 
 use crate::base::{Error, Key, Result, Status};
 
-use super::acl::{AclQuery, AclQueryResult, ClientUsage};
+use super::acl::{AclQuery, AclQueryResult};
 use super::catalog::{
     CatalogBatches, CatalogChangeRow, CatalogHostRow, CatalogObjects, CatalogPosition,
     CatalogQuery, CatalogQueryResult,
@@ -16,6 +16,7 @@ use super::replication::{
     GroupId, PageCursor, ProgressPage, ReplicationQuery, ReplicationQueryResult, TablePage,
     TableScope, TopologyPage, TopologyQuery,
 };
+use super::view::ClientUsage;
 
 /// A query with a known result type.
 pub trait TypedQuery {

@@ -3,15 +3,13 @@
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Key, Result, SessionId, Status};
 
+use super::bounds::PAGE_MAX;
 use super::components::{ComponentQuery, ComponentResult};
 use super::view::{
     BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, OldestHolder, SessionGrant,
     SessionInfo,
 };
 
-/// Maximum number of locks or grants in one client query. This bounds how long a query occupies the
-/// member's consensus thread.
-pub const PAGE_MAX: u64 = 4_096;
 /// Maximum number of rows in a page of claims, gate leases or issued leases. With the longest keys,
 /// such a page still fits into one message.
 pub const PAGE_ROWS: usize = 512;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::{FeatureLevel, Key, KeyRef, LedgerLimit, LedgerTime, SessionId, Token};
 
-use super::acl::{AclTable, ClientUsage};
-use super::bounds::limit_to_usize;
+use super::acl::AclTable;
+use super::bounds::{PAGE_MAX, limit_to_usize};
 use super::clock::{ReplicatedClock, Stamp};
-use super::command::{LogEntry, Op, Request, Spec};
+use super::command::{LogEntry, Op, Request};
 use super::common::{CommonState, NEVER};
 use super::component::QueryContext;
 use super::components::Components;
@@ -23,13 +23,14 @@ use super::key_range::KeyRange;
 use super::locks::LockTable;
 use super::outcome::Outcome;
 use super::params::Params;
-use super::reads::{PAGE_MAX, Query, QueryResult};
+use super::reads::{Query, QueryResult};
 use super::replication::ReplicationTable;
 use super::schedules;
 use super::sessions::Sessions;
+use super::spec::Spec;
 use super::view::{
-    BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts,
-    LockView, OldestHolder, SessionAuth, SessionInfo, WatchStart,
+    BusiestLocks, ClientUsage, FirstHolder, GrantId, GrantStatus, HolderChange, KeyPattern,
+    LedgerCounts, LockView, OldestHolder, SessionAuth, SessionInfo, WatchStart,
 };
 use super::watch_registry::WatchRegistry;
 
@@ -269,7 +270,10 @@ impl Ledger {
             Query::Locks { prefix, after, limit } => {
                 self.page_of_locks(&KeyRange::prefix(prefix).after(after.as_ref()), *limit)
             }
-            Query::Sessions { start } => self.sessions.page(*start, self.clock.now()),
+            Query::Sessions { start } => {
+                let (sessions, next) = self.sessions.page(*start, self.clock.now());
+                QueryResult::Sessions(sessions, next)
+            }
             Query::Counts => QueryResult::Counts(self.counts()),
             Query::Held { session, limit } => QueryResult::Held(self.locks.held_by(
                 &self.sessions,

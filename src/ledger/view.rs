@@ -2,9 +2,9 @@
 //! ledger has not removed it yet.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{Key, SessionId, Token};
+use crate::base::{Key, SessionId, Token, tagged};
 
-use super::command::{LockMode, RenewalMode};
+use super::spec::{LockMode, RenewalMode};
 
 /// A lock holder in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -255,4 +255,20 @@ impl WatchStart {
         }
         Ok(start)
     }
+}
+
+/// The combined resource usage of all sessions with the same name.
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, tagged::Encode, tagged::Decode, serde::Serialize,
+)]
+pub struct ClientUsage {
+    /// The session name, which is the name in the client's certificate.
+    #[n(0)]
+    pub name: String,
+    /// Number of sessions.
+    #[n(1)]
+    pub sessions: u64,
+    /// Total number of grants, waiters and lock-delays.
+    #[n(2)]
+    pub locks: u64,
 }

@@ -121,6 +121,63 @@ fn layers_use_only_their_listed_dependencies() {
     assert!(seen.len() >= 5, "the source scan found too few dependencies: {seen:?}");
 }
 
+/// The modules of the ledger that an auditor of the lock table must read.
+const LOCK_TABLE: &str = "locks sessions bounds budget clock common context event key_range \
+                          outcome params pattern_map rejection spec view watch_registry";
+
+/// Types from other modules that these files only carry, as a field or in a variant.
+const CARRIED: &[(&str, &str)] = &[
+    ("common.rs", "decisions::Decision"),
+    ("common.rs", "recovery::RecoveryFloors"),
+    ("context.rs", "components::Components"),
+    ("event.rs", "history::HistoryEntry"),
+    ("outcome.rs", "components::ComponentOutcome"),
+    ("rejection.rs", "acl::Resource"),
+];
+
+/// Returns the text that follows each `prefix`, up to the end of its path.
+fn paths_after<'a>(line: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_in_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
+    line.split(prefix).skip(1).map(move |rest| rest.split(|c| !is_in_path(c)).next().unwrap())
+}
+
+#[test]
+fn lock_table_reaches_the_components_only_through_its_hooks() {
+    let is_allowed = |path: &str| {
+        let module = path.split([':', '/', '.']).next().unwrap();
+        LOCK_TABLE.split(' ').any(|allowed| allowed == module)
+    };
+    let ledger = crate::root().join("src/ledger");
+    // The members of `OpContext`, apart from the components, and the methods of `Hooks`.
+    let mut members = BTreeSet::new();
+    for file in ["context.rs", "locks/hooks.rs"] {
+        let text = fs::read_to_string(ledger.join(file)).unwrap();
+        let names = paths_after(&text, "fn ").chain(paths_after(&text, "pub(super) "));
+        members.extend(names.map(|name| name.trim_end_matches(':').to_owned()));
+    }
+    assert!(members.remove("components"));
+    let mut imports = BTreeSet::new();
+    for (path, text) in rust_files("src/ledger") {
+        let file = path.strip_prefix(&ledger).unwrap().to_str().unwrap();
+        if !is_allowed(file) {
+            continue;
+        }
+        let depth = file.matches('/').count() + usize::from(!file.ends_with("mod.rs"));
+        let root = "super::".repeat(depth);
+        let product = text.split("mod tests {").next().unwrap();
+        for line in product.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let paths = paths_after(line, &root).chain(paths_after(line, "crate::ledger::"));
+            let outside = paths.filter(|path| !is_allowed(path));
+            imports.extend(outside.map(|path| (file.to_owned(), path.to_owned())));
+            for member in paths_after(line, "cx.") {
+                assert!(members.contains(member), "{file} bypasses `Hooks`: {line}");
+            }
+        }
+    }
+    let carried = CARRIED.iter().map(|&(file, path)| (file.to_owned(), path.to_owned()));
+    assert_eq!(imports, carried.collect());
+}
+
 #[test]
 fn files_that_serve_only_tests_are_in_folders_of_their_own() {
     const FOLDERS: [&str; 3] = ["sim", "testing", "tests"];

@@ -14,7 +14,7 @@
 //! | `table`, `state` | the parsed ACL, and the component that stores it |
 //! | `check` | the permission that each operation, query and watch requires |
 //! | `groups` | the same for replica groups, and the groups and servers that a client sees |
-//! | `filter` | removes from query results what a client may not read |
+//! | `filter`, `redaction` | remove from query results and outcomes what a client may not read |
 //! | `quotas` | quotas for sessions, locks and wait queues |
 //! | `charges` | quotas for the tables of the components |
 
@@ -24,6 +24,7 @@ mod filter;
 mod groups;
 mod op;
 mod quotas;
+mod redaction;
 mod state;
 mod table;
 #[cfg(test)]
@@ -33,9 +34,7 @@ mod tests;
 pub use charges::Resource;
 pub(super) use charges::{Amounts, FULL_ACCOUNTS, Item};
 pub(crate) use groups::missing_serve;
-pub use op::{
-    AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientKind, ClientOp, ClientUsage,
-};
+pub use op::{AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientKind, ClientOp};
 pub(crate) use quotas::{Demand, check_quota_of, quota_of};
 pub use state::Acl;
 #[cfg(test)]

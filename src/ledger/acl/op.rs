@@ -2,6 +2,7 @@
 
 use super::super::components::ComponentOp;
 use super::super::key_range::KeyRange;
+use super::super::view::ClientUsage;
 use crate::base::tagged::{self, Decode, Encode};
 
 /// The client on whose behalf a member proposes an operation, with the limits that the member's ACL
@@ -96,20 +97,6 @@ pub enum AclQueryResult {
     /// The resource usage for each session name, sorted by name.
     #[n(1)]
     Usage(#[n(0)] Vec<ClientUsage>),
-}
-
-/// The combined resource usage of all sessions with the same name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
-pub struct ClientUsage {
-    /// The session name, which is the name in the client's certificate.
-    #[n(0)]
-    pub name: String,
-    /// Number of sessions.
-    #[n(1)]
-    pub sessions: u64,
-    /// Total number of grants, waiters and lock-delays.
-    #[n(2)]
-    pub locks: u64,
 }
 
 tagged::embed!(ClientOp, |client: &ClientOp| client.op.feature_level());

@@ -4,8 +4,8 @@ use crate::base::SessionId;
 
 use super::super::acl::Caller;
 use super::super::command::{Op, Request};
+use super::super::component_calls::ComponentCall;
 use super::super::components::{ComponentOp, ComponentRunner, Registered};
-use super::super::context::ComponentCall;
 use super::super::history::{AuditedOp, has_succeeded};
 use super::super::outcome::Outcome;
 use super::super::rejection::Rejection;

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::super::locks::Hooks;
 use super::super::outcome::Outcome;
 use super::Executor;
 use crate::base::SessionId;

@@ -3,6 +3,7 @@
 use crate::base::SessionId;
 
 use super::super::event::Event;
+use super::super::locks::Hooks;
 use super::super::state::earliest_deadline;
 use super::Executor;
 

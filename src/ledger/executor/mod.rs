@@ -8,12 +8,13 @@ mod session_ops;
 
 use crate::base::{KeyRef, SessionId, Token};
 
-use super::command::{Op, Request, Spec};
+use super::command::{Op, Request};
 use super::context::OpContext;
 use super::locks::{LockTable, OUTCOME_CACHED, Requester};
 use super::outcome::Outcome;
 use super::rejection::Rejection;
 use super::sessions::OutcomeLookup;
+use super::spec::Spec;
 
 /// Exclusive access to a ledger, for the duration of one log entry.
 pub(super) struct Executor<'a> {

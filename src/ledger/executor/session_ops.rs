@@ -7,7 +7,7 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::{SessionId, Token};
 
 use super::super::bounds::limit_to_usize;
-use super::super::locks::Requester;
+use super::super::locks::{Hooks, Requester};
 use super::super::outcome::Outcome;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::{Executor, NO_SESSION};

@@ -4,14 +4,14 @@ use crate::base::{Key, KeyRef, SessionId, Token};
 
 use super::super::bounds::HOLDERS_MAX;
 use super::super::clock::ROUNDING_MARGIN_MS;
-use super::super::command::{LockMode, REVOKE_REASON_MAX, Spec, WaitLimit};
-use super::super::component::{Eligibility, LockChange, LockEffect};
 use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::outcome::{LockConflict, Outcome, TerminationReason, WaitAbortReason};
 use super::super::params::Params;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::super::sessions::Slot;
+use super::super::spec::{LockMode, REVOKE_REASON_MAX, Spec, WaitLimit};
+use super::hooks::{Eligibility, Hooks, LockChange, LockEffect};
 use super::slab::{AMOUNT_MAX, GROUP, GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
 use super::table::{LockTable, Requester};
 use super::timer::ExpiryTarget;
@@ -63,7 +63,7 @@ impl LockTable {
             return reject(Rejection::Limit { kind: LimitKind::Locks, max });
         }
         let eligibility = if key.is_reserved() {
-            cx.components.eligibility(&key.to_key(), requester.session)
+            cx.eligibility(&key.to_key(), requester.session)
         } else {
             Eligibility::Unrestricted
         };
@@ -344,7 +344,7 @@ impl LockTable {
                 && cx.now < r.ttl_start_or_deadline
                 && owner.is_alive(cx.now)
                 && owner.details.name == to
-                && cx.components.eligibility(key, owner.id) != Eligibility::Excluded
+                && cx.eligibility(key, owner.id) != Eligibility::Excluded
         };
         let Some(successor) = self.waiters(entry).find(is_successor) else {
             return Outcome::NoSuccessor;

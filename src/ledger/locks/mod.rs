@@ -15,8 +15,12 @@
 //!   deadlock with each other.
 //!
 //! An operation that is made on behalf of a session requires that the session is live.
+//!
+//! This module and `sessions` can be read without the components. [`Hooks`] has the four calls that
+//! lead to them, and `tests/integration/layering.rs` forbids any other.
 
 mod charges;
+mod hooks;
 mod index;
 mod key_table;
 mod lock_ops;
@@ -33,6 +37,7 @@ mod timer;
 mod watch;
 
 pub(super) use charges::{LOCK_BYTES, request_bytes};
+pub(super) use hooks::{Eligibility, Hooks, LockChange, LockEffect, LockHolder};
 pub(super) use short_grants::EXPIRIES_PER_RENEWAL;
 pub(super) use slab::OUTCOME_CACHED;
 pub(super) use snapshot::{DelayImage, KeyGroupImage, LockRecordImage};

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use crate::base::{CollectTree, Key, SessionId, Token};
 
 use super::super::budget::{INSPECTIONS_PER_ITEM, items_for_key};
-use super::super::command::{Spec, WaitLimit};
-use super::super::component::Eligibility;
 use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::outcome::{Outcome, WaitAbortReason};
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::super::sessions::{SessionLiveness, Slot};
+use super::super::spec::{Spec, WaitLimit};
+use super::hooks::{Eligibility, Hooks};
 use super::lock_ops::{check_spec, granted, reject};
 use super::slab::{GROUP, GrantTerms, NONE, OUTCOME_CACHED};
 use super::table::{LockTable, Requester};
@@ -221,7 +221,7 @@ fn check_request(
     // A multi-key request relies on arrival order. Some locks, such as the lock of a replica group,
     // ignore that order, because a component chooses the holder. The request cannot include such a
     // lock.
-    let eligibility = |key| cx.components.eligibility(key, requester.session);
+    let eligibility = |key| cx.eligibility(key, requester.session);
     if keys.iter().any(|key| eligibility(key) != Eligibility::Unrestricted) {
         return Err(Rejection::Invalid(InvalidField::Keys));
     }

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use crate::base::{CollectTree, Key, SessionId, Token};
 
-use super::super::command::RenewalMode;
-use super::super::component::LockHolder;
 use super::super::context::OpContext;
 use super::super::key_range::KeyRange;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::sessions::Sessions;
+use super::super::spec::RenewalMode;
 use super::super::view::{
     GrantId, GrantStatus, HolderView, LockView, OldestHolder, SessionGrant, WaiterView,
 };
+use super::hooks::LockHolder;
 use super::lock_ops::granted;
 use super::slab::{GATE, GROUP, KeyDetails, LockRecord, MANUAL, WAITING};
 use super::table::LockTable;

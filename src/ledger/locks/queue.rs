@@ -7,11 +7,11 @@ use crate::base::{LedgerTime, Token};
 use super::super::bounds::HOLDERS_MAX;
 use super::super::budget::{INSPECTIONS_PER_ITEM, items_for_key};
 use super::super::common::NEVER;
-use super::super::component::{Eligibility, LockChange};
 use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::super::sessions::Slot;
+use super::hooks::{Eligibility, Hooks, LockChange};
 use super::lock_ops::granted;
 use super::slab::{
     GATE, GROUP, GrantTerms, KeyDetails, NONE, OUTCOME_CACHED, PackedKey, SEMAPHORE, SHARED,
@@ -475,7 +475,7 @@ impl LockTable {
                 (self.records[waiter].next(), self.records[waiter].ttl_start_or_deadline <= now);
             let session = self.owner(cx.sessions, waiter).id;
             let alive = cx.sessions.check_expiry(session, now);
-            match cx.components.eligibility(&key, session) {
+            match cx.eligibility(&key, session) {
                 Eligibility::Unrestricted => return false,
                 _ if !alive => {
                     self.abort_wait(cx, waiter, cx.sessions[session].liveness.abort_reason())

@@ -20,9 +20,9 @@
 use crate::base::Token;
 
 use super::super::clock::ROUNDING_MARGIN_MS;
-use super::super::component::LockChange;
 use super::super::context::OpContext;
 use super::super::outcome::TerminationReason;
+use super::hooks::{Hooks, LockChange};
 use super::slab::{GATE, Revocation};
 use super::table::LockTable;
 use super::timer::ExpiryTarget;

@@ -2,10 +2,10 @@
 
 use crate::base::{SessionId, Token};
 
-use super::super::component::Eligibility;
 use super::super::context::OpContext;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::sessions::Sessions;
+use super::hooks::{Eligibility, Hooks};
 use super::slab::{GATE, GROUP, GrantTerms, MANUAL, NONE, SEMAPHORE, SHARED, WAITING};
 use super::table::{LockTable, Requester};
 
@@ -83,7 +83,7 @@ impl LockTable {
         let r = &self.records[record];
         let (entry, old, kind) = (r.entry, Token(r.id), r.kind());
         let Some(key) = self.entries[entry].name.key() else { return };
-        let must_end = cx.components.eligibility(&key, to.session) == Eligibility::Excluded
+        let must_end = cx.eligibility(&key, to.session) == Eligibility::Excluded
             || r.is(GATE)
             || r.revocation().is_some();
         let superseded = must_end.then_some((cx.now, TerminationReason::Superseded));

@@ -10,8 +10,8 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::key::RESERVED;
 use crate::base::{Key, KeyRef, work};
 
-use super::super::command::{LockMode, RenewalMode, Spec};
 use super::super::sessions::Slot;
+use super::super::spec::{LockMode, RenewalMode, Spec};
 
 /// The null index.
 pub(crate) const NONE: u32 = u32::MAX;

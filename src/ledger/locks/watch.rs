@@ -2,12 +2,12 @@
 
 use crate::base::{Key, Token};
 
-use super::super::component::LockChange;
 use super::super::context::OpContext;
 use super::super::event::Event;
 use super::super::key_range::KeyRange;
 use super::super::sessions::Sessions;
 use super::super::view::{FirstHolder, HolderChange};
+use super::hooks::{Hooks, LockChange};
 use super::slab::NONE;
 use super::table::LockTable;
 

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use super::super::acl::{AclTable, Caller, Permission};
 use super::super::common::CommonState;
-use super::super::component::{
-    Component, ComponentContext, Eligibility, LockChange, LockEffect, QueryContext,
-};
+use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::issued_leases::RequiredLock;
+use super::super::locks::{Eligibility, LockChange, LockEffect};
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::base::{Key, Result, SessionId};
 
 use super::super::acl::FULL_ACCOUNTS;
-use super::super::component::{Component, ComponentContext, LockChange, QueryContext};
+use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::locks::LockChange;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::op::{OrchOp, OrchOutcome};

@@ -6,8 +6,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::base::SessionId;
 
-use super::super::acl::ClientUsage;
-use super::super::reads::PAGE_MAX;
+use super::super::bounds::PAGE_MAX;
+use super::super::view::ClientUsage;
 
 /// What the sessions of one name have, or have left behind.
 #[derive(Clone, Copy, Default)]

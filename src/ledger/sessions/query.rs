@@ -2,7 +2,7 @@
 
 use crate::base::{LedgerTime, SessionId};
 
-use super::super::reads::{PAGE_MAX, QueryResult};
+use super::super::bounds::PAGE_MAX;
 use super::super::view::{SessionAuth, SessionInfo};
 use super::{OutcomeLookup, SLOT_BITS, Session, SessionLiveness, Sessions, Slot};
 
@@ -56,10 +56,10 @@ impl Sessions {
     }
 
     /// Executes [`super::super::Query::Sessions`], whose cursor is a slot index.
-    pub(crate) fn page(&self, start: u32, now: u64) -> QueryResult {
+    pub(crate) fn page(&self, start: u32, now: u64) -> (Vec<SessionInfo>, Option<u32>) {
         let end = start.saturating_add(PAGE_MAX as u32).min(self.next_slot);
         let infos = (start..end).filter_map(|slot| info(self.at(Slot(slot))?, now));
-        QueryResult::Sessions(infos.collect(), (end < self.next_slot).then_some(end))
+        (infos.collect(), (end < self.next_slot).then_some(end))
     }
 }
 

@@ -13,7 +13,7 @@ use crate::ledger::catalog::{
     BATCH_MAX, CatalogOp, CatalogStep, FamilyVersion, HOST_ERROR_MAX, HOST_KINDS_MAX, KIND_MAX,
     OBJECT_NAME_MAX, OLD_VERSIONS_MAX, ObjectEdit, ObjectName, PAYLOAD_MAX, STEPS_MAX,
 };
-use crate::ledger::command::{Op, REVOKE_REASON_MAX, Request, Spec};
+use crate::ledger::command::{Op, Request};
 use crate::ledger::components::ComponentOp;
 use crate::ledger::gates::{GateOp, HANDOVER_RECORD_MAX};
 use crate::ledger::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
@@ -29,6 +29,7 @@ use crate::ledger::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
     SkipReason, TASKS_MAX, Task, TaskDependency, TimeWindow, WINDOWS_MAX, WindowStatus, WorkerSpec,
 };
+use crate::ledger::spec::{REVOKE_REASON_MAX, Spec};
 
 /// A field with a length limit.
 pub(crate) struct BoundedField {

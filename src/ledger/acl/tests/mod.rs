@@ -9,9 +9,9 @@ use super::super::replication::ReplicationOp;
 use super::super::schedules::{OrchOp, OrchQuery, StatusCursor};
 use super::super::testing::bounds_probe::{FIELDS, session_request, setup_requests};
 use super::super::{
-    ClaimOp, ClaimQuery, ComponentOp, ComponentQuery, ComponentResult, GateOp, HISTORY_WATCH_KEY,
-    IssuedLeaseOp, IssuedLeaseQuery, KeyPattern, Ledger, Op, Query, QueryResult, Request,
-    RequiredLock, Spec,
+    ClaimOp, ClaimQuery, ClientUsage, ComponentOp, ComponentQuery, ComponentResult, GateOp,
+    HISTORY_WATCH_KEY, IssuedLeaseOp, IssuedLeaseQuery, KeyPattern, Ledger, Op, Query, QueryResult,
+    Request, RequiredLock, Spec,
 };
 use super::*;
 use crate::base::{Key, SessionId, Status, Token};

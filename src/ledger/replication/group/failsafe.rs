@@ -8,7 +8,7 @@
 
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{SessionId, Token};
-use crate::ledger::component::LockChange;
+use crate::ledger::locks::LockChange;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
