@@ -1,5 +1,33 @@
 //! The calls that block a thread for some time. In a simulation they wait in virtual time, which is
 //! why the library does not use those of the standard library directly.
+//!
+//! # The library's threads
+//! All start on demand. Those of a *pool* exit when they are idle; see `worker_pool`.
+//!
+//! | thread | purpose |
+//! |---|---|
+//! | `tenure-keep` | renews sessions, refreshes gates and drives expiry in the ledger |
+//! | `tenure-deliver` | runs the host's callbacks, with `delivery = thread` |
+//! | `tenure-logger` | passes log lines to the host's callback |
+//! | `tenure-raft` | runs Raft and a member's network I/O |
+//! | `tenure-log` | writes the Raft log |
+//! | `tenure-log-prep` | a pool that preallocates the next log segment |
+//! | `tenure-snapshot` | a pool that builds, transfers and stores snapshots |
+//! | `tenure-persist` | a pool that persists gate epochs, the session secret and the cluster ID |
+//! | `tenure-client` | maintains a client's connection; see `client::first_attempts` |
+//! | `tenure-block` | runs what would block the async runtime, such as DNS lookups |
+//! | `tenure-plug`, `tenure-plug-rnw`, `tenure-plug-wt` | pools that call a lock service |
+//! | `tenure-etcd` | communicates with etcd |
+//! | `tenure-worker` | a pool for jobs that may block in the host's code, such as task handlers |
+//! | `tenure-orch` | dispatches, starts and finishes the orchestrator's runs |
+//! | `tenure-lease` | renews the leases of this node's runs |
+//! | `tenure-exits` | polls the exit locks of the servers on a member's machine |
+//! | `tenure-groups` | runs the state machines of groups and shard migrations |
+//! | `tenure-replica` | a pool that calls replica and shard hosts, and waits for their drains |
+//! | `tenure-catalog` | applies catalog changes to the host |
+//! | `tenure-check` | a pool that calls the host to validate catalog changes |
+//! | `tenure-ops` | serves HTTP requests |
+//! | `tenure-stack` | runs a stack-intensive call for a caller that has little stack left |
 #![expect(clippy::disallowed_methods, reason = "the only module that blocks in real time")]
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

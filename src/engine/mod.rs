@@ -1,6 +1,26 @@
 //! An *engine* executes a node's operations on the ledger. There is one engine for each location of
 //! the ledger: this process's memory, a Raft log, a remote cluster, or a lock service that the host
 //! provides.
+//!
+//! | engine | selected by | location of the ledger |
+//! |---|---|---|
+//! | `MemoryEngine` | default | process memory |
+//! | `RaftEngine` | `data_dir` | the data directory; without `listen`, Raft has one voter |
+//! | `ClientEngine` | `connect` | the cluster's members |
+//! | `LockServiceEngine` | `etcd`, or the host's lock service | none; the service stores the locks |
+//! | `EpochsOnlyEngine` | `data_dir` in the minimal build | none; only gate epochs are persisted |
+//!
+//! # The path of a lock request
+//! 1. `Session::try_acquire` validates its arguments, records the send time, and calls the engine.
+//! 2. In memory, the calling thread locks the ledger, advances its clock and applies the operation.
+//!    With Raft, the operation joins the leader's next log entry, which is applied once a quorum
+//!    has persisted it.
+//! 3. The ledger checks that the session is alive and the lock is available. It then grants the
+//!    lock with the next fencing token, or queues the request if that may wait.
+//! 4. The session counts the TTL from the send time, so its deadline precedes the ledger's
+//!    (`node::session::grants`). The keeper thread renews all of its grants with one request.
+//! 5. If the outcome is unknown, the session cancels the request (`node::session::in_doubt`). It
+//!    also releases any grant that no caller owns (`node::session::orphans`).
 
 mod backend;
 #[cfg(feature = "cluster")]

@@ -2,6 +2,11 @@
 //!
 //! Every field has a size limit, and every entry is test-decoded before it is written. This
 //! guarantees that any logged entry can be applied, included in a snapshot and restored.
+//!
+//! If the log nevertheless has an undecodable entry, members skip it and count it in their status.
+//! Decoding depends only on the entry's bytes, so all members skip the same entries. A member stops
+//! instead if its copy of the entry is corrupt, or if the format is newer than its release. Other
+//! members may be able to apply such an entry, so skipping it could make them diverge.
 
 use super::history::AuditedOp;
 use crate::base::codec::{self, EnvelopeKind};

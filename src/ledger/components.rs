@@ -1,8 +1,18 @@
 //! The registry of [`Component`]s.
 //!
-//! To add a component, create a module next to this file and add a line to the list at the bottom.
-//! The macro then generates the types that carry the component's data in the log, the wire protocol
-//! and snapshots.
+//! A macro generates the types that carry each component's data in the log, the wire protocol and
+//! snapshots.
+//!
+//! # Adding a component
+//! 1. Create a module next to this file, implement [`Component`], and add a line to the list at the
+//!    bottom.
+//! 2. Declare its permissions in `acl::check`, and filter its lists in `acl::filter`. The compiler
+//!    enforces both. If clients can add rows, charge them to a quota in `acl::charges`.
+//! 3. Add each variable-length field to `testing::bounds_probe`, so that tests and fuzzers exercise
+//!    it at and beyond its size limit.
+//! 4. Fill its tables in `tests/cost`, which checks the estimates of [`Component::cost`].
+//! 5. Expose it in `node` or in a layer above, and then in the bindings. For a planner that runs on
+//!    one node at a time, use `node::planner_election`.
 
 use std::time::Duration;
 

@@ -79,6 +79,21 @@ fn layer_table_lists_the_folders_of_src() {
 }
 
 #[test]
+fn audit_table_names_files_and_simulators_that_exist() {
+    let simulators = include_str!("../../scripts/simulate.py");
+    let rows = table("| guarantee |");
+    assert!(rows.len() >= 10, "the table has only {} rows", rows.len());
+    for row in rows {
+        assert!(!row[1].is_empty() && !row[2].is_empty(), "{row:?}");
+        // Where no simulator runs the files, the row names the file of their tests.
+        let is_simulator = |name: &&&str| simulators.contains(&format!("\"{name}\": Simulator("));
+        for path in row[1].iter().chain(row[2].iter().filter(|name| !is_simulator(name))) {
+            assert!(crate::root().join("src").join(path).exists(), "{path} does not exist");
+        }
+    }
+}
+
+#[test]
 fn groups_do_not_depend_on_shards_and_state_machines_do_no_io() {
     for (folder, forbidden) in [
         ("src/ledger/replication/group", &["shard::"][..]),
