@@ -7,6 +7,13 @@ venv=$PWD/.venv
 setup() { scripts/setup.sh "$venv" "$@"; }
 run() { PYTHONPATH=$PWD/tests/python/rigs "$venv/bin/python" "examples/demo/$1.py"; }
 
+# Only the SQL demo builds no server from Debian's packages.
+if [ "$(uname -s)" != Linux ] && [ "$1" != sql ]; then
+  echo "cannot run the demo '$1': it needs Linux. For a failover that runs here," \
+    "run \`make python\`, and then \`.venv/bin/python -m tenure.demo\`" >&2
+  exit 1
+fi
+
 case $1 in
   failover)
     setup kvgate

@@ -31,6 +31,13 @@ jobs:
       - name: Check that the tag matches the version
         if: github.event_name == 'push'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Check that the URL and the maintainer are no placeholders
+        if: github.event_name == 'push'
+        run: |
+          if grep -E '^(repository|maintainer) = .*example\.com' Cargo.toml; then
+            echo "cannot publish a release with these placeholders; replace them in Cargo.toml" >&2
+            exit 1
+          fi
       - run: rustup component add clippy rustfmt
       - uses: taiki-e/install-action@ba47c86ac325773530516bb756137ac718732518 # v2.86.5
         with:

@@ -32,7 +32,8 @@ cd /root
 scp() {{ local to=${{@: -1}}; mkdir -p /shared/${{to%:}}; cp "${{@:1:$#-1}}" /shared/${{to%:}}; }}
 """
 STATUS = "tenure group status cache --json"
-VERIFY = "systemd-analyze verify tenure@db1.service redis-server.service"
+# Without the option, the check of Redis's unit would need `man` and its pages, which images omit.
+VERIFY = "systemd-analyze verify --man=no tenure@db1.service redis-server.service"
 
 
 @pytest.fixture
