@@ -7,7 +7,7 @@
 //! | `MemoryEngine` | default | process memory |
 //! | `RaftEngine` | `data_dir` | the data directory; without `listen`, Raft has one voter |
 //! | `ClientEngine` | `connect` | the cluster's members |
-//! | `LockServiceEngine` | `etcd`, or the host's lock service | none; the service stores the locks |
+//! | `LockServiceEngine` | `etcd`, or the host's lock service | none; the service has the locks |
 //! | `EpochsOnlyEngine` | `data_dir` in the minimal build | none; only gate epochs are persisted |
 //!
 //! # The path of a lock request

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::base::tagged::Tagged;
-use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
+use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
 
 use super::acl::{Acl, Caller};
 use super::common::CommonState;

@@ -58,6 +58,7 @@ mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 }
 
+pub use crate::base::histogram::DurationSummary;
 #[cfg(feature = "cluster")]
 pub use crate::client::Member;
 #[cfg(feature = "cluster")]
@@ -73,7 +74,7 @@ pub use crate::engine::{
 #[cfg(feature = "cluster")]
 pub use crate::gossip::{PeerChange, PeerState};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
-pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
+pub use crate::ledger::{ACL_MAX, ClientUsage, HistoryRange, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
 pub(crate) use crate::net::EXPIRY_WARNING_S;
 #[cfg(feature = "cluster")]

@@ -33,9 +33,9 @@ pub use crate::gate::{
 };
 pub use crate::ledger::replication::{
     AbortReason, CallbackError, DEFAULT_PRIORITY, ExitDetection, GROUP_SETTINGS, GroupConfig,
-    GroupSetting, GroupSettingKind, GroupSettings, GroupSpec, LogPosition, MigrationOutcome,
-    MigrationStep, NodeState, Persistence, ReplicaPosition, ReplicationMode, ShardOwner,
-    ShardRange, format_ranges, parse_ranges,
+    GroupCounts, GroupSetting, GroupSettingKind, GroupSettings, GroupSpec, LogPosition,
+    MigrationOutcome, MigrationStep, NodeState, Persistence, ReplicaPosition, ReplicationMode,
+    ShardOwner, ShardRange, format_ranges, parse_ranges,
 };
 #[doc(hidden)]
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};

@@ -1,9 +1,9 @@
 //! Threads in virtual time, so that a simulation can run blocking production code unchanged.
 //!
 //! A simulated thread is a coroutine that a task of its [`SimulatedMachine`] resumes. It runs until
-//! it waits in [`crate::base::thread`] or on a [`crate::base::sync::Condvar`], so the schedule depends only on
-//! the seed. A simulated thread must not wait while it holds a mutex that another one needs.
-//! All simulated threads share one set of thread-local variables.
+//! it waits in [`crate::base::thread`] or on a [`crate::base::sync::Condvar`], so the schedule
+//! depends only on the seed. A simulated thread must not wait while it holds a mutex that another
+//! one needs. All simulated threads share one set of thread-local variables.
 //!
 //! The threads of a killed machine are unwound. Their destructors cannot be suspended, so each of
 //! their waits times out at once.

@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use tenure::testing::fuzz::{TARGETS, FuzzTarget};
+use tenure::testing::fuzz::{FuzzTarget, TARGETS};
 use tenure_c as _;
 
 unsafe extern "C" {
@@ -25,8 +25,11 @@ const CALLS: FuzzTarget = FuzzTarget {
 };
 
 /// The statement parser and query engine of `tenure-sql serve`.
-const SQL: FuzzTarget =
-    FuzzTarget { name: "sql", run: tenure_sql::testing::fuzz::run, seeds: tenure_sql::testing::fuzz::seeds };
+const SQL: FuzzTarget = FuzzTarget {
+    name: "sql",
+    run: tenure_sql::testing::fuzz::run,
+    seeds: tenure_sql::testing::fuzz::seeds,
+};
 
 /// The request decoder and the commands of Sentinel discovery.
 const RESP: FuzzTarget = FuzzTarget {

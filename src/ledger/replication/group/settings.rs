@@ -1,5 +1,6 @@
 //! The table of group settings. The command's options, the bindings, the status and the reference
-//! page all derive from it.
+//! page all derive from it. To add a setting, append it with the feature level that introduces it,
+//! and run `make fix`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
