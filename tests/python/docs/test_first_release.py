@@ -12,6 +12,8 @@ import yaml
 
 from paths import ROOT
 
+pytestmark = pytest.mark.suite("integration")
+
 PLACEHOLDERS = {"repository": "https://example.com/tenure", "maintainer": "M <m@example.com>"}
 REAL = {"repository": "https://github.com/owner/tenure", "maintainer": "M <m@owner.org>"}
 
