@@ -1,7 +1,7 @@
 //! Stateful fuzz target that sends message sequences to a running member. The fuzzer connects over
 //! sockets as a client and as an unknown node. It also submits operations directly, as if a peer
 //! had forwarded them. Each fuzzer input encodes a list of *steps*, and each step sends one
-//! request. See [`crate::fuzz`].
+//! request. See [`crate::testing::fuzz`].
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::{Read, Write};
