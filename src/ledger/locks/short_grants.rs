@@ -27,14 +27,23 @@ impl LockTable {
     /// Arms the timer of a grant that is new, or whose deadline has changed. A grant needs no timer
     /// if it is renewed with its session and its TTL is at least the session's TTL, because the
     /// session's timer then covers the grant.
+    #[inline(always)]
     pub(super) fn track_grant(&mut self, cx: &mut OpContext<'_>, record: u32) {
+        if !self.records[record].is(MANUAL) {
+            self.join_class(cx, record);
+        }
+        self.reschedule(cx, record);
+    }
+
+    #[inline(never)]
+    fn join_class(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
         let owner = &mut cx.sessions[r.owner];
-        if !r.is(MANUAL) && r.ttl < owner.ttl {
+        if r.ttl < owner.ttl {
             self.records[record].ttl = self.class_for(r.owner, r.ttl).unwrap_or(owner.ttl);
         }
         let r = &self.records[record];
-        if !r.is(MANUAL) && r.ttl < owner.ttl {
+        if r.ttl < owner.ttl {
             owner.min_ttl = owner.min_ttl.min(r.ttl);
             let class = self.index.classes.entry((r.owner, r.ttl)).or_default();
             let (member, first) = ((r.ttl_start_or_deadline, r.id, record), class.first().copied());
@@ -43,16 +52,20 @@ impl LockTable {
                 self.reschedule(cx, displaced);
             }
         }
-        self.reschedule(cx, record);
     }
 
     /// Removes the timer of a record. Call this before its ID, TTL or start time changes.
+    #[inline(always)]
     pub(super) fn untrack(&mut self, cx: &mut OpContext<'_>, record: u32) {
         self.disarm(ExpiryTarget::Record(record));
-        let r = &self.records[record];
-        if r.is(MANUAL | WAITING) {
-            return;
+        if !self.records[record].is(MANUAL | WAITING) {
+            self.leave_class(cx, record);
         }
+    }
+
+    #[inline(never)]
+    fn leave_class(&mut self, cx: &mut OpContext<'_>, record: u32) {
+        let r = &self.records[record];
         let (name, member) = ((r.owner, r.ttl), (r.ttl_start_or_deadline, r.id, record));
         let Some(class) = self.index.classes.get_mut(&name) else { return };
         class.remove(&member);

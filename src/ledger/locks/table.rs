@@ -82,6 +82,7 @@ impl LockTable {
     }
 
     /// Returns when and why a grant will terminate unless it is renewed.
+    #[inline(always)]
     pub(super) fn deadline(&self, sessions: &Sessions, record: u32) -> (u64, TerminationReason) {
         let r = &self.records[record];
         let owner = &sessions[r.owner];
