@@ -13,6 +13,7 @@ README = {block.language: block.text for block in BLOCKS if block.location.start
 TUTORIAL = {block.language: block.text for block in BLOCKS if "tutorial.md" in block.location}
 # The rows of the performance page that the README's tables repeat.
 REDIS_SOURCES = [
+    "planned switchover",
     "primary dies",
     "primary's machine is lost",
     "power failure of everything, AOF",
@@ -46,8 +47,7 @@ def tables(page):
 
 def test_tables_have_the_figures_of_the_performance_page():
     page, readme = tables("docs/reference/performance.md"), tables("README.md")
-    downtimes = [[cell.split("; ")[0] for cell in page["fault"][row]] for row in REDIS_SOURCES]
-    expected = [[module, sentinel] for sentinel, _, module in downtimes]
+    expected = [page["fault"][row][::-1] for row in REDIS_SOURCES]
     assert list(readme["Downtime of Redis"].values()) == expected
     locks = page["lock pairs per second"] | page["time to the next grant, ms"]
     expected = [locks[row][:3] for row in LOCK_SOURCES]
