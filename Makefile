@@ -95,7 +95,7 @@ redis-module: native-setup lib ## `lib`, and the Redis module
 	@scripts/redis-module.sh debug
 
 .PHONY: docs timeline screenshots
-docs: ## build the documentation site into build/docs, and check its links
+docs: python ## build the documentation site into build/docs, and check its links
 	@$(SETUP) docs
 	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
 

@@ -94,7 +94,7 @@ case $1 in
     ;;
   docs)
     setup browser
-    make python docs
+    make docs
     suite docs -n 0
     ;;
   pythons)

@@ -299,7 +299,7 @@ impl Table {
 }
 
 const ALERTS: &[Column] = &[
-    text("id", "alert ID; see docs/operations/monitoring.md"),
+    text("id", "alert ID; see docs/operations/runbook.md"),
     text("level", "`critical`, `warning` or `info`"),
     text("title", "summary"),
     text("text", "explanation and remedy"),
