@@ -142,9 +142,10 @@ impl Session {
         let LockWaits { by_id, lines, .. } = &mut *waits;
         let Some(wait) = by_id.get_mut(&id) else { return };
         let attempt = Attempt { session: self.id(), request: self.next_request_id() };
+        // A wait that cannot make an attempt yet has a deadline too, which may be very near.
+        wait.next_step = Duration::ZERO;
         if attempt.session.0 == 0 {
             // The keeper is woken when the session opens.
-            wait.next_step = Duration::ZERO;
             drop(waits);
             return self.state.wake_keeper();
         }
@@ -155,7 +156,6 @@ impl Session {
         }
         wait.line().into_iter().for_each(|key| lines.start_attempt(key, attempt));
         let superseded = wait.attempt.replace(attempt);
-        wait.next_step = Duration::ZERO;
         let elapsed = wait.elapsed(self.context.now());
         let remaining = wait.timeout.map(|timeout| timeout.saturating_sub(elapsed));
         let (keys, options) = (wait.keys.clone(), wait.options.clone());
