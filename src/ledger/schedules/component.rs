@@ -72,8 +72,11 @@ impl Component for OrchestratorState {
             amounts.insert(item, bytes);
         }
         cx.check_quota(&amounts)?;
+        let listings = self.accepted_listings(op).filter(|_| cx.common.level >= FULL_ACCOUNTS);
         let outcome = self.execute(op, cx);
-        if outcome.took_effect() {
+        // A listing that is ignored must not replace the charge for the one that stays.
+        let is_ignored = listings.is_some() && listings == self.accepted_listings(op);
+        if outcome.took_effect() && !is_ignored {
             cx.record_charges(amounts);
         }
         if op.may_leave_backlog() {

@@ -73,6 +73,12 @@ impl OrchestratorState {
         (old.checkpoint_number < Some(*number)).then_some((Item::Checkpoints(run.id), bytes))
     }
 
+    /// If an operation lists a schedule's targets, returns how many listings have been accepted.
+    pub(super) fn accepted_listings(&self, op: &OrchOp) -> Option<u64> {
+        let OrchOp::ListTargets { schedule, .. } = op else { return None };
+        Some(self.schedules.get(schedule)?.listing.answers)
+    }
+
     /// Returns the amounts that an operation charges or releases if it takes effect.
     pub(in crate::ledger) fn amounts(&self, op: &OrchOp) -> Amounts {
         let definition = |id: &String, count, bytes| {
