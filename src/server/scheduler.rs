@@ -26,12 +26,19 @@ use crate::net::{Connection, InputTurn};
 /// Maximum number of concurrent client RPCs. Each RPC occupies one of the runtime's blocking
 /// threads. The limit leaves threads for RPCs from other members.
 pub(super) const CALLS_MAX: usize = 128;
+/// An RPC takes a slot for each this many bytes. Its thread decodes it, into up to 24 times as much.
+const SLOT_BYTES: usize = 64 << 10;
 /// Maximum number of in-flight linearizable reads per connection.
 const READS_IN_FLIGHT: usize = 32;
 /// Maximum number of a client's requests that wait for the leader's read index.
 const READ_BARRIERS: usize = 256;
 /// Maximum time for which a client's requests stay unread. Its renewals are among them.
 const INPUT_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// Returns how many of the [`CALLS_MAX`] slots an RPC takes, if its client's quota is `percent`.
+pub(super) fn slots_of_call(bytes: usize, percent: u32) -> u32 {
+    (bytes.div_ceil(SLOT_BYTES) as u64).clamp(1, quota_of(CALLS_MAX as u64, percent)) as u32
+}
 
 /// What the connections of one client share.
 struct ClientTurns {
@@ -150,14 +157,15 @@ impl ClientScheduler {
         Ok(self.queue(connection)?.charge.account().clone())
     }
 
-    /// Waits until a client with a quota of `percent` may start another RPC.
+    /// Waits until a client with a quota of `percent` may start an RPC that takes `count` slots.
     pub async fn admit_call(
         &self,
         connection: &Connection,
         percent: u32,
+        count: u32,
     ) -> Result<OwnedSemaphorePermit> {
         let slots = self.queue(connection)?.client.call_slots(percent);
-        slots.acquire_owned().await.map_err(|_| Status::Closed.into())
+        slots.acquire_many_owned(count).await.map_err(|_| Status::Closed.into())
     }
 
     /// Waits until the connection may start another linearizable read.

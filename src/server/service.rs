@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use super::access::{AdmittedRequest, ClientAccess, Denial, certified_name, command_source};
 use super::limits::{Parked, quota_percent};
-use super::scheduler::{CALLS_MAX, ClientScheduler};
+use super::scheduler::{CALLS_MAX, ClientScheduler, slots_of_call};
 use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::snapshots::ClientSnapshots;
 use super::watches::{ClientWatches, PREFIX_MAX};
@@ -38,7 +38,7 @@ use super::{CallOrigin, ClientObserver};
 use crate::base::account::{Account, Accounts};
 use crate::base::sync::lock;
 use crate::base::text::variant_names;
-use crate::base::{Error, Result, SessionId, Status, task};
+use crate::base::{Error, Result, SessionId, Status, WireError, task};
 use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX,
@@ -86,7 +86,7 @@ enum ClientOperation {
     Submitted(oneshot::Receiver<Result<Outcome>>),
     /// Over quota according to the local ledger, which may be stale. The quota is checked again
     /// after a linearizable read.
-    OverQuota(Request),
+    OverQuota(Parked<Request>),
     /// Sets an ACL, if the groups can continue under it. That check takes many steps.
     NewAcl(Request),
     /// The operation names a session that the connection does not own.
@@ -129,13 +129,20 @@ impl Batch {
         let request = admitted.proposal(request);
         let request = request.audited(|| command_source(&self.from)).unwrap_or(request);
         let done = move |result: Result<Outcome>| {
-            drop(sender.send(result.and_then(|outcome| admitted.result(outcome))));
+            let result = result.and_then(|outcome| admitted.result(outcome));
+            drop(sender.send(result.map_err(shortened)));
         };
         // A release may be acknowledged before it commits. The client later verifies that the lock
         // was freed.
         self.member.submit_early(self.account.name().clone(), request, timeout, Box::new(done));
         receiver
     }
+}
+
+/// Cuts an error to what the response will have of it. A message may quote a whole request, with
+/// escapes that make it several times larger, and it waits for the request's earlier operations.
+fn shortened(error: Error) -> Error {
+    WireError::from(&error).into()
 }
 
 /// Returns the text of the ACL that a request sets.
@@ -500,8 +507,9 @@ impl ClientService {
                     let timeout = batch.time_left(start);
                     ClientOperation::Submitted(batch.submit(request, timeout, admitted))
                 }
-                Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
-                Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
+                Err(Denial::OverQuota(_)) => Parked::new(request)
+                    .map_or_else(ClientOperation::Rejected, ClientOperation::OverQuota),
+                Err(Denial::Rejected(error)) => ClientOperation::Rejected(shortened(error)),
             }
         };
         let mut running = Vec::new();
@@ -551,7 +559,7 @@ impl ClientService {
     async fn recheck_quota(
         &self,
         batch: &Batch,
-        request: Request,
+        request: Parked<Request>,
         must_catch_up: bool,
     ) -> Result<Outcome> {
         if must_catch_up {
@@ -561,7 +569,7 @@ impl ClientService {
             // A request may have a thousand of these checks.
             tokio::task::yield_now().await;
         }
-        self.run_after_wait(batch, request).await
+        self.run_after_wait(batch, request.get()?).await
     }
 
     /// Admits an operation again, because the ledger has changed while it waited, and executes it.
@@ -637,8 +645,9 @@ impl ClientService {
                 let _admitted = self.scheduler.admit_read(&from).await?;
                 from.responses_sent().await?;
                 let percent = quota_percent(&self.member_and_acl()?.1, client);
-                let own_permit = self.scheduler.admit_call(&from, percent).await?;
-                let permits = (own_permit, self.calls.clone().acquire_owned().await);
+                let slots = slots_of_call(payload.len(), percent);
+                let own_permit = self.scheduler.admit_call(&from, percent, slots).await?;
+                let permits = (own_permit, self.calls.clone().acquire_many_owned(slots).await);
                 let (observer, (_, acl)) = (self.observer.clone(), self.member_and_acl()?);
                 let origin = CallOrigin::Client { name: client.map(str::to_owned), acl };
                 let response = tokio::task::spawn_blocking(move || {

@@ -477,8 +477,10 @@ impl ClientWatches {
         {
             return;
         }
-        let own = topics.by_connection.get_mut(&connection.id());
-        if own.and_then(|(_, own)| own.remove(pattern)).is_some() {
+        let Some((_, own)) = topics.by_connection.get_mut(&connection.id()) else { return };
+        if own.remove(pattern).is_some() {
+            // Nobody is charged for the empty part of the table.
+            own.shrink_to(2 * own.len());
             topics.remove_watcher(connection.id(), pattern);
         }
     }

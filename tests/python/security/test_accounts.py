@@ -12,6 +12,7 @@ import re
 import resource
 import socket
 import struct
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,6 +38,8 @@ LIMITS = {"max_locks": 200_000, "max_sessions": 10_000, "max_connections": 10_00
 GROWTH_MAX = 64 << 20
 """Less than docs/reference/limits.md allows the client, with these limits and this quota."""
 DAY_MS = 86_400_000
+RPC = 10
+"""The kind of the envelope around a call to a member's node."""
 _serial = itertools.count(1)
 
 
@@ -193,6 +196,29 @@ def catalog_objects(greedy: Greedy) -> int:
     return count_until("bytes in the catalog", offer, 50)
 
 
+def listings(greedy: Greedy) -> int:
+    """Each listing is followed by an empty one, from a draining worker, which is never asked."""
+    orchestrator = greedy.library().orchestrator()
+    other, asked = greedy.session(), greedy.session()
+    targets = {"target": new_keys(800, 128)}
+
+    def op(index: int, *fields: object) -> bytes:
+        return wire.component_op(1, wire.variant(index, *fields))
+
+    for run, is_draining in ((other, True), (asked, False)):
+        run(op(2, [["list"], {}, 1, 1, is_draining, False, False], int(time.time() * 1_000)))
+
+    def offer() -> bytes:
+        name = f"s{next(_serial)}"
+        orchestrator.schedule(name, [{"kind": "list"}], scope="each_target")
+        asked(op(18, name))
+        response = asked(op(19, name, targets))
+        other(op(19, name, {}))
+        return response
+
+    return count_until("bytes in schedules", offer, 16)
+
+
 def connections(greedy: Greedy) -> int:
     opened = list[wire.RawConnection]()
 
@@ -255,6 +281,23 @@ def parts_of_frames(greedy: Greedy) -> int:
     return 1
 
 
+def decoded_calls(greedy: Greedy) -> int:
+    """A client without permissions sends lists of empty strings, which grow 24-fold in memory."""
+    kinds = b"\x9a" + struct.pack(">I", 400_000) + b"\x60" * 400_000
+    catalog_open = number(15) + number(1) + text(b"\x82\x07\x81\x82\x00\x85\x01" + kinds)
+    call = wire.seal(RPC, number(1) + wire.request(0, catalog_open) + number(1))
+    data = frame(1, number(2) + number(3) + text(call))
+    address, files = greedy.cluster[0].address, greedy.cluster.ca.client("nobody")
+    raws = [wire.RawConnection(address, "nobody", files=files) for _ in range(12)]
+    for part in (data[:-1], data[-1:]):
+        for raw in raws:
+            raw.socket.sendall(part)
+    for raw in raws:
+        with raw, contextlib.suppress(wire.Rejected, OSError):
+            raw.read()
+    return 1
+
+
 @dataclass(frozen=True)
 class Row:
     fill: Callable[[Greedy], int]
@@ -271,19 +314,21 @@ ROWS = [
     Row(lock_delays, outlives_sessions=True),
     Row(checkpoints),
     Row(catalog_objects, outlives_sessions=True),
+    Row(listings, outlives_sessions=True),
     Row(connections),
     Row(watches),
     Row(unsent_changes),
     Row(unread_requests),
     Row(small_requests),
     Row(parts_of_frames),
+    Row(decoded_calls),
 ]
 
 
 @contextlib.contextmanager
-def guarded(root: Path, count: int = 1) -> Iterator[TlsCluster]:
+def guarded(root: Path, count: int = 1, net_bytes: int = 8 << 20) -> Iterator[TlsCluster]:
     with TlsCluster(
-        root, count, net_bytes=8 << 20, snapshot_bytes=65_536, **LIMITS, **PATIENT
+        root, count, net_bytes=net_bytes, snapshot_bytes=65_536, **LIMITS, **PATIENT
     ) as cluster:
         # Issuing a certificate is slow.
         cluster.ca.client = functools.cache(cluster.ca.client)  # type: ignore[method-assign]
@@ -332,6 +377,24 @@ def test_client_fills_only_its_own_account(tmp_path: Path, row: Row) -> None:
     del page
 
 
+@pytest.mark.suite("slow")
+def test_waiting_error_is_no_larger_than_its_request(tmp_path: Path) -> None:
+    """Each error quotes a name in five times its size, and waits for an unknown session."""
+    opening = wire.open_session(1, "\1" * 500_000)
+    ops = wire.request(1 << 50, wire.close_session()), wire.request(0, opening)
+    payload, count = wire.run_request(*ops), 20
+    frames = b"".join(frame(10 + n, payload) for n in range(count))
+    with guarded(tmp_path, 2, net_bytes=192 << 20) as cluster, Greedy(cluster) as greedy:
+        greedy.raw().sessions()
+        cluster.kill(1)
+        raw, before = greedy.raw(), memory(cluster, "VmHWM")
+        # The member handles this query after the others, and needs no quorum for it.
+        raw.socket.sendall(frames + frame(100, number(2) + number(1)))
+        while struct.unpack("<Q", raw.read()[1][:8])[0] != 100:
+            pass
+        assert memory(cluster, "VmHWM") - before < 2 * len(frames)
+
+
 def test_quota_holds_across_members(tmp_path: Path) -> None:
     """Each member alone would admit its request, which takes 80% of the quota."""
     with guarded(tmp_path, 3) as cluster, Greedy(cluster) as greedy:
@@ -357,6 +420,9 @@ def test_parked_acl_is_authorized_when_it_is_submitted(tmp_path: Path) -> None:
         with wire.RawConnection(cluster[0].address, "former", files=files) as raw:
             for _ in range(40):
                 raw.send(wire.chunked_locks_request("page/"))
+            # The listings wait for a read index, during which the ACL would overtake them.
+            for _ in range(3):
+                assert admin.holder(page[0].key) is not None
             seizure = wire.component_op(2, wire.variant(0, "former * admin"))
             last = raw.send(wire.run_request(wire.request(0, seizure)))
             for _ in range(3):
