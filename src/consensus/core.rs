@@ -48,9 +48,9 @@ use crate::ledger::{Ledger, Op, Outcome, Request};
 const READ_INDEX_REQUESTS: usize = 2_048;
 
 /// On the leader: admits an operation that another member has forwarded for the named client, or
-/// returns the error with which it fails. The result is kept until the operation ends.
+/// returns the error with which it fails.
 pub(crate) type ClientAdmission =
-    Box<dyn Fn(&str, &Ledger, &Request) -> Result<Box<dyn Send>> + Send + Sync>;
+    Box<dyn Fn(&str, &Ledger, &Request) -> Result<super::QuotaReservation> + Send + Sync>;
 
 /// This node's view of its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,7 +264,12 @@ impl MemberCore {
 
     /// Describes this process as the sender of an operation.
     pub fn submitter(&self, forwarding: Forwarding) -> Submitter {
-        Submitter { client: self.own_name.clone(), timeout: self.options.timeout, forwarding }
+        Submitter {
+            client: self.own_name.clone(),
+            timeout: self.options.timeout,
+            forwarding,
+            reservation: None,
+        }
     }
 
     /// Submits an operation of this process.

@@ -54,7 +54,7 @@ pub use metrics::{ProposalCounts, RaftMetrics};
 pub(crate) use migration::Migration;
 pub use node::{Consensus, ConsensusHandle, ConsensusParts, ConsensusStatus, MemberStatus};
 pub use options::{ConsensusOptions, ElectionTiming};
-pub use proposals::batch::ClientName;
+pub use proposals::batch::{ClientName, QuotaReservation};
 pub use proposals::queue::QueueBounds;
 pub(crate) use runtime::now;
 pub use state_machine::ConsensusObserver;

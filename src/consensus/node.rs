@@ -678,6 +678,7 @@ impl ConsensusHandle {
     pub fn submit_early(
         &self,
         client: ClientName,
+        reservation: Option<super::QuotaReservation>,
         request: Request,
         limit: Duration,
         done: OutcomeCallback,
@@ -685,7 +686,12 @@ impl ConsensusHandle {
         match self.core() {
             Ok(core) => {
                 let timeout = limit.min(core.options.timeout);
-                let from = Submitter { client, timeout, forwarding: Forwarding::EarlyRelease };
+                let from = Submitter {
+                    client,
+                    timeout,
+                    forwarding: Forwarding::EarlyRelease,
+                    reservation,
+                };
                 core.submit_early(&from, ReleaseOrigin::Connection, request, done)
             }
             Err(error) => done(Err(error)),

@@ -16,7 +16,7 @@ use crate::base::account::{Account, Charge, Holding};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result};
-use crate::consensus::{ClientName, QueueBounds};
+use crate::consensus::{ClientName, QueueBounds, QuotaReservation};
 use crate::ledger::replication::GroupId;
 use crate::ledger::{
     AclOp, AclTable, Caller, ClaimOp, ClientOp, CommandSource, ComponentOp, Demand, Ledger, Op,
@@ -121,10 +121,9 @@ impl Drop for Reservation {
     }
 }
 
-/// A request that has passed admission. Keep this value alive until the request is applied or
-/// fails, because it holds the quota reservation.
+/// A request that has passed admission.
 pub(crate) struct AdmittedRequest {
-    _reservation: Reservation,
+    reservation: Arc<Reservation>,
     /// The limits that the ledger enforces when it applies the request.
     caller: Option<Caller>,
     /// Whether the client lacks permission to see the holder of the requested lock.
@@ -132,6 +131,11 @@ pub(crate) struct AdmittedRequest {
 }
 
 impl AdmittedRequest {
+    /// Returns what must be kept until the request is applied, or can no longer be.
+    pub fn reservation(&self) -> QuotaReservation {
+        self.reservation.clone()
+    }
+
     /// Returns the request to propose on the client's behalf.
     pub fn proposal(&self, request: Request) -> Request {
         let op = match (request.op, &self.caller) {
@@ -281,7 +285,7 @@ impl ClientAccess {
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
         self.check_claim(&request.op).map_err(Denial::Rejected)?;
         Ok(AdmittedRequest {
-            _reservation: self.reserve(ledger, &acl, (client, account), request)?,
+            reservation: Arc::new(self.reserve(ledger, &acl, (client, account), request)?),
             caller: acl.caller(client, &request.op),
             hides_holder: acl.hides_holder(client, &request.op),
         })

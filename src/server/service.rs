@@ -117,8 +117,6 @@ impl Batch {
         left.ok_or_else(|| Error::new(Status::Unavailable, reason))
     }
 
-    /// Submits an admitted request. The result callback owns the quota reservation, so the
-    /// reservation lasts until the request is applied even if the client stops waiting.
     fn submit(
         &self,
         request: Request,
@@ -128,13 +126,15 @@ impl Batch {
         let (sender, receiver) = oneshot::channel();
         let request = admitted.proposal(request);
         let request = request.audited(|| command_source(&self.from)).unwrap_or(request);
+        let reservation = Some(admitted.reservation());
         let done = move |result: Result<Outcome>| {
             let result = result.and_then(|outcome| admitted.result(outcome));
             drop(sender.send(result.map_err(shortened)));
         };
         // A release may be acknowledged before it commits. The client later verifies that the lock
         // was freed.
-        self.member.submit_early(self.account.name().clone(), request, timeout, Box::new(done));
+        let client = self.account.name().clone();
+        self.member.submit_early(client, reservation, request, timeout, Box::new(done));
         receiver
     }
 }
@@ -182,7 +182,7 @@ impl ClientService {
             let certified = service.uses_tls.load(SeqCst).then_some(name);
             let client = (certified, &service.accounts.of(name));
             let reservation = service.access.admit_forwarded(ledger, client, proposal)?;
-            Ok(Box::new(reservation) as Box<dyn Send>)
+            Ok(Arc::new(reservation))
         }));
         drop(self.member.set(member));
     }
@@ -537,7 +537,7 @@ impl ClientService {
             let request = Request { session: SessionId::default(), seq: 0, op: op.into() };
             let request = request.audited(|| source).unwrap_or(request);
             let done = Box::new(move |_| drop(permit));
-            member.submit_early(client.clone(), request, DEFAULT_ACL_TIMEOUT, done);
+            member.submit_early(client.clone(), None, request, DEFAULT_ACL_TIMEOUT, done);
         }
     }
 

@@ -412,7 +412,13 @@ impl FaultInjector {
             _ => Op::Revoke { key, token: None, reason: String::new(), force_after_ms: Some(100) },
         };
         let request = Request { session: SessionId(0), seq: 0, op };
-        process.consensus.submit_early("operator".into(), request, REQUEST_TIMEOUT, Box::new(drop));
+        process.consensus.submit_early(
+            "operator".into(),
+            None,
+            request,
+            REQUEST_TIMEOUT,
+            Box::new(drop),
+        );
         self.world.counts.record_fault(Fault::Revocation);
     }
 

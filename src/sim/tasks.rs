@@ -146,6 +146,7 @@ async fn submit(process: &NodeProcess, op: OrchOp) -> Option<OrchOutcome> {
     let request = Request { session: SessionId(0), seq: 0, op: Op::from(op) };
     process.consensus.submit_early(
         format!("session-{}", request.session.0).into(),
+        None,
         request,
         REQUEST_TIMEOUT,
         Box::new(move |response| drop(sender.send(response))),

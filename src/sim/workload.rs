@@ -276,6 +276,7 @@ impl Client {
         process.machine.enter(|| {
             process.consensus.submit_early(
                 format!("session-{}", request.session.0).into(),
+                None,
                 request,
                 REQUEST_TIMEOUT,
                 Box::new(move |r| drop(sender.send(r))),

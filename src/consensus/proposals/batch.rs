@@ -24,6 +24,9 @@ pub type OutcomeCallback = Box<dyn FnOnce(Result<Outcome>) + Send>;
 /// their turns, as they share their quota.
 pub type ClientName = Arc<str>;
 
+/// The share of a client's quota that an operation may come to use. It is released on drop.
+pub type QuotaReservation = Arc<dyn Send + Sync>;
+
 /// How an operation is handled when this member is not the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forwarding {
@@ -43,6 +46,7 @@ pub(crate) struct Submitter {
     pub client: ClientName,
     pub timeout: Duration,
     pub forwarding: Forwarding,
+    pub reservation: Option<QuotaReservation>,
 }
 
 pub(super) struct Proposal {
@@ -76,6 +80,8 @@ pub(super) struct Ticket {
     pub done: Option<OutcomeCallback>,
     /// Whether an earlier proposal of the operation had an unknown outcome.
     pub maybe_applied: bool,
+    /// Outlasts `done`, because an operation that has timed out in flight may still be applied.
+    pub _reservation: Option<QuotaReservation>,
 }
 
 impl Ticket {

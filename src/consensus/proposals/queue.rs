@@ -182,6 +182,7 @@ impl ProposalQueueState {
             forwarding: from.forwarding,
             done: Some(done),
             maybe_applied: false,
+            _reservation: from.reservation.clone(),
         };
         Proposal { request, ticket }
     }

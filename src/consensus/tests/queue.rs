@@ -21,7 +21,7 @@ fn estimate(request: &Request) -> Duration {
 }
 
 fn from(client: &str, timeout: Duration) -> Submitter {
-    Submitter { client: client.into(), timeout, forwarding: Forwarding::Plain }
+    Submitter { client: client.into(), timeout, forwarding: Forwarding::Plain, reservation: None }
 }
 
 fn request(seq: u64, op: Op) -> Request {
@@ -217,6 +217,22 @@ fn unknown_outcome_is_retried_only_if_idempotent() {
     assert_eq!(once.recv().unwrap().unwrap_err().status(), Status::Unavailable);
     queue.take().complete([Ok(Outcome::Closed)]);
     assert_eq!(twice.recv().unwrap().unwrap(), Outcome::Closed);
+}
+
+/// Otherwise a client could exceed its quota by asking for short timeouts.
+#[tokio::test(start_paused = true)]
+async fn operation_that_times_out_in_flight_keeps_its_reservation() {
+    let (queue, reservation) = (Queue::new(), std::sync::Arc::new(()));
+    let from = Submitter { reservation: Some(reservation.clone()), ..from("a", LONG) };
+    let result = queue.submit_from(&from, 1, CHEAP);
+    drop(from);
+    let batch_id = queue.0.track_in_flight(queue.0.take(&estimate, Duration::ZERO).unwrap());
+    advance(LONG).await;
+    queue.0.expire_overdue();
+    assert_eq!(result.try_recv().unwrap().unwrap_err().status(), Status::Unavailable);
+    assert_eq!(std::sync::Arc::strong_count(&reservation), 2);
+    drop(queue.0.take_in_flight(batch_id));
+    assert_eq!(std::sync::Arc::strong_count(&reservation), 1);
 }
 
 #[tokio::test(start_paused = true)]

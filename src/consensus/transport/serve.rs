@@ -262,8 +262,12 @@ async fn handle_request(
                 core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));
             }
             let timeout = Duration::from_millis(timeout_ms).min(core.options.timeout);
-            let from =
-                Submitter { client: client.into(), timeout, forwarding: Forwarding::Dropped };
+            let from = Submitter {
+                client: client.into(),
+                timeout,
+                forwarding: Forwarding::Dropped,
+                reservation: None,
+            };
             operations(core, sender, &from, ops, &early).await?
         }
         PeerRequest::HasSpace => {
@@ -350,14 +354,14 @@ async fn operations(
             let (tx, rx) = oneshot::channel();
             let admitted =
                 admit.map(|admit| admit(&from.client, &core.shared.live().state.ledger, &request));
-            if let Some(Err(error)) = admitted {
-                drop(tx.send(Err(error)));
-                return rx;
-            }
-            let callback = Box::new(move |result| {
-                drop(admitted);
-                drop(tx.send(result));
-            });
+            let from = &match admitted.transpose() {
+                Ok(reservation) => Submitter { reservation, ..from.clone() },
+                Err(error) => {
+                    drop(tx.send(Err(error)));
+                    return rx;
+                }
+            };
+            let callback = Box::new(move |result| drop(tx.send(result)));
             if early.get(i).copied().unwrap_or(false) {
                 core.submit_early(from, ReleaseOrigin::Connection, request, callback);
             } else {

@@ -276,7 +276,7 @@ impl Deployment {
                 // `set_acl` refuses to exclude all servers, but an `acl_file` can still do so.
                 let op = AclOp::Set(acl.to_owned()).into();
                 let request = Request { session: SessionId(0), seq: 0, op };
-                member.submit_early("operator".into(), request, SECOND, Box::new(drop));
+                member.submit_early("operator".into(), None, request, SECOND, Box::new(drop));
             }
             thread::sleep(SECOND / 4);
         }
