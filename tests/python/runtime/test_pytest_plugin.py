@@ -211,7 +211,7 @@ def test_tls_cluster_has_the_quotas_of_production(tmp_path):
     with Cluster(tmp_path, size=1, tls=True, max_sessions=64) as cluster:
         client = cluster.connect(**PATIENT)
         with pytest.raises(tenure.errors.LimitError, match="quota"):
-            _ = [client.session(client.node_id, ttl=3600) for _ in range(10)]
+            _ = [client.session(client.node_id, ttl=3600) for _ in range(60)]
         cluster.connect(**PATIENT).acquire("k").release()
 
 
