@@ -17,12 +17,9 @@
 #include <access/xlog.h>
 #include <access/xloginsert.h>
 #include <catalog/pg_control.h>
-#include <common/string.h>
-#include <lib/stringinfo.h>
 #include <miscadmin.h>
 #include <postmaster/bgworker.h>
 #include <postmaster/interrupt.h>
-#include <storage/fd.h>
 #include <storage/ipc.h>
 #include <tenure/gate.h>
 #include <tenure/handover.h>
@@ -69,14 +66,13 @@ static void write_log(void* user, int32_t level, tenure_bytes target, tenure_byt
   dprintf(STDERR_FILENO, "pg_tenure: %.*s\n", (int)message.len, (const char*)message.ptr);
 }
 
+// Returns NULL and sets `error` if the file is unreadable or invalid.
 static char* read_config_file(void) {
-  FILE* file = AllocateFile(config_file, "r");
-  if (!file) return NULL;
-  StringInfoData text;
-  initStringInfo(&text);
-  while (pg_get_line_append(file, &text, NULL)) continue;
-  FreeFile(file);
-  return text.data;
+  char* text;
+  if (tenure_config_read(bytes(config_file), &text, NULL, &error) != TENURE_OK) return NULL;
+  char* copy = pstrdup(text);
+  tenure_free(text);
+  return copy;
 }
 
 static const char* get_setting(tenure_node of, const char* name) {
@@ -130,7 +126,7 @@ static void close_node(tenure_node opened) {
 static bool open_gate(Report* failure) {
   const char* text = read_config_file();
   if (!text) {
-    *failure = misconfigured(psprintf("%m"));
+    *failure = misconfigured(error.message);
     return false;
   }
   int32_t status = open_node(text, &node);
@@ -198,7 +194,7 @@ static void reload_settings(void) {
   if (!node_id) return;
   const char* text = read_config_file();
   if (text && strcmp(text, settings) == 0) return;
-  const char* cause = text ? try_settings(text) : psprintf("%m");
+  const char* cause = text ? try_settings(text) : error.message;
   if (cause) {
     snprintf(reload_error, sizeof reload_error, "cannot reload \"%s\": %s", config_file, cause);
     ereport(WARNING, errmsg("%s", reload_error), errdetail("The previous settings still apply."));

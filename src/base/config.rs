@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 
 use super::error::{Error, Result};
 use super::ids::NodeId;
+use super::settings_file;
 use super::status::Status;
+use super::text::excerpt;
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
 pub enum SettingType {
-    /// Free-form text. The string describes the expected format.
+    /// Text. The string describes the expected format, and has `host:port` in it for addresses.
     Text(&'static str),
     /// A node ID.
     NodeId,
@@ -617,6 +619,12 @@ impl Config {
     /// value is kept.
     pub fn set(&mut self, name: &str, value: &str) -> Result<&mut Config> {
         let setting = find(name)?;
+        let value = match setting.value_type {
+            SettingType::Choice(words) => {
+                words.iter().copied().find(|word| word.eq_ignore_ascii_case(value)).unwrap_or(value)
+            }
+            _ => value,
+        };
         check(setting, value)?;
         self.values.insert(setting.name, value.to_owned());
         Ok(self)
@@ -631,25 +639,13 @@ impl Config {
         Ok(self.values.get(setting.name).map_or(setting.default, String::as_str))
     }
 
-    /// Parses `key = value` lines, ignoring lines that start with `#`. On error, no setting is
-    /// changed.
+    /// Applies the text of a settings file. On error, no setting is changed.
     ///
     /// # Errors
-    /// Same as [`Config::set`], with the line number.
+    /// Same as [`Config::set`] and [`settings_file::parse`].
     pub fn load(&mut self, text: &str) -> Result<()> {
         let mut next = self.clone();
-        for (number, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let with_line =
-                |e: Error| Error::new(e.status(), format!("line {}: {}", number + 1, e.message()));
-            let Some((name, value)) = line.split_once('=') else {
-                return Err(with_line(Error::invalid("configuration", "expected key = value")));
-            };
-            next.set(name.trim(), value.trim()).map_err(with_line)?;
-        }
+        settings_file::parse(text, &[], &mut |name, value| next.set(name, value).map(|_| ()))?;
         *self = next;
         Ok(())
     }
@@ -688,17 +684,19 @@ impl Config {
 }
 
 fn find(name: &str) -> Result<&'static Setting> {
-    SETTINGS
-        .binary_search_by(|s| s.name.cmp(name))
-        .ok()
-        .and_then(|at| SETTINGS.get(at))
-        .ok_or_else(|| Error::new(Status::UnknownOption, format!("unknown setting {name:?}")))
+    SETTINGS.binary_search_by(|s| s.name.cmp(name)).ok().and_then(|at| SETTINGS.get(at)).ok_or_else(
+        || Error::new(Status::UnknownOption, format!("unknown setting {:?}", excerpt(name))),
+    )
 }
 
 pub(crate) fn check(setting: &Setting, value: &str) -> Result<()> {
     match setting.value_type {
         SettingType::Text(_) if value.contains('\0') => {
             Err(Error::invalid(setting.name, "must not contain a NUL byte"))
+        }
+        // A later error would print the path, which is probably a key or a secret.
+        SettingType::Text("path") if value.contains('\n') => {
+            Err(Error::invalid(setting.name, "has several lines; pass a path, not the contents"))
         }
         // An empty string often comes from an unset variable in the host, and would silently
         // disable persistence or TLS. `gate.*` settings may be empty, so that a gate can clear a
@@ -723,13 +721,13 @@ pub(crate) fn check(setting: &Setting, value: &str) -> Result<()> {
             )),
             Err(_) => Err(Error::invalid(
                 setting.name,
-                format_args!("{value:?} is not a non-negative integer"),
+                format_args!("{:?} is not a non-negative integer", excerpt(value)),
             )),
         },
         SettingType::Choice(choices) if choices.contains(&value) => Ok(()),
         SettingType::Choice(choices) => Err(Error::invalid(
             setting.name,
-            format_args!("{value:?} is not one of {}", choices.join(", ")),
+            format_args!("{:?} is not one of {}", excerpt(value), choices.join(", ")),
         )),
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use super::status::Status;
+use super::text::abridged;
 
 /// Shorthand for a result with [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
@@ -26,7 +27,7 @@ impl Error {
 
     /// Creates a [`Status::InvalidArgument`] error that names the argument and the reason.
     pub fn invalid(argument: &str, reason: impl fmt::Display) -> Error {
-        Error::new(Status::InvalidArgument, format!("{argument}: {reason}"))
+        Error::new(Status::InvalidArgument, abridged(format!("{argument}: {reason}")))
     }
 
     /// Creates a [`Status::NotFound`] error for an argument that names something that is not there.
@@ -45,7 +46,7 @@ impl Error {
     pub fn io(context: impl fmt::Display, cause: &std::io::Error) -> Error {
         Error {
             os_errno: cause.raw_os_error().unwrap_or(0),
-            ..Error::new(Status::Io, format!("{context}: {cause}"))
+            ..Error::new(Status::Io, abridged(format!("{context}: {cause}")))
         }
     }
 

@@ -11,7 +11,6 @@
 //! file cannot be swapped between the check and the read.
 
 use std::fs::{File, Metadata};
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -38,7 +37,7 @@ pub enum Protection {
 ///
 /// # Errors
 /// [`Status::Io`]; [`Status::Refused`], naming the file, its mode and the remedy.
-pub fn open(path: &Path, protection: Protection) -> Result<File> {
+pub(super) fn open(path: &Path, protection: Protection) -> Result<File> {
     let file = File::open(path).map_err(|e| read_error(path, &e))?;
     let metadata = file.metadata().map_err(|e| read_error(path, &e))?;
     let Some(cause) = Access::of(&metadata).violation(protection, &Credentials::current()?) else {
@@ -56,16 +55,6 @@ pub fn open(path: &Path, protection: Protection) -> Result<File> {
             path.display()
         ),
     ))
-}
-
-/// Reads a whole file, if its permissions provide `protection`.
-///
-/// # Errors
-/// Same as [`open`].
-pub fn read(path: &Path, protection: Protection) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    open(path, protection)?.read_to_end(&mut bytes).map_err(|e| read_error(path, &e))?;
-    Ok(bytes)
 }
 
 fn read_error(path: &Path, cause: &std::io::Error) -> Error {

@@ -1,35 +1,40 @@
 //! Reads secrets and tokens from files that other users cannot access.
 
-use std::io::Read;
 use std::path::Path;
 
-use super::permissions::{self, Protection};
+use super::permissions::Protection;
+use super::user_file::UserFile;
 use super::{Error, Result, Status};
 
 /// Allowed secret length, in bytes.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
-/// The longest secret, plus two bytes for CR LF, plus one byte to detect a file that is too long.
-const READ_LIMIT: usize = *LENGTHS.end() + 3;
 
-/// Reads a secret, stripping trailing newlines.
+/// Reads a secret, as [`UserFile::secret`] defines it.
 ///
 /// # Errors
-/// [`Status::Io`]; [`Status::Refused`] if other users have access to the file, or if the secret is
-/// not 16 to 4096 bytes long.
+/// Those of [`UserFile::open`]; [`Status::Refused`] if the secret is not 16 to 4096 bytes long.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
-    let io_error = |e: std::io::Error| Error::io(path.display(), &e);
-    let rejected =
-        |reason: &str| Error::new(Status::Refused, format!("{}: {reason}", path.display()));
-    let file = permissions::open(path, Protection::Secret)?;
-    let mut bytes = Vec::new();
-    let length = file.take(READ_LIMIT as u64).read_to_end(&mut bytes).map_err(io_error)?;
-    while bytes.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
-        bytes.pop();
+    let secret = UserFile::open(path, Protection::Secret)?.secret();
+    if !LENGTHS.contains(&secret.len()) {
+        return Err(rejected(path, "the secret must be 16 to 4096 bytes long"));
     }
-    if length == READ_LIMIT || !LENGTHS.contains(&bytes.len()) {
-        return Err(rejected("the secret must be 16 to 4096 bytes long"));
+    Ok(secret)
+}
+
+/// Reads a secret that clients present in an HTTP header.
+///
+/// # Errors
+/// Those of [`read`]; [`Status::Refused`] if no header could match the token.
+pub fn read_token(path: &Path) -> Result<Vec<u8>> {
+    let token = read(path)?;
+    if !token.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\t')) {
+        return Err(rejected(path, "the token must be one line of ASCII; save the file as UTF-8"));
     }
-    Ok(bytes)
+    Ok(token)
+}
+
+fn rejected(path: &Path, cause: &str) -> Error {
+    Error::new(Status::Refused, format!("{}: {cause}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,10 +1,33 @@
-//! Suggestions for misspelt words in error messages.
+//! Suggestions in messages: for misspelt words, and of commands to run.
+
+use std::sync::OnceLock;
 
 use super::escape::escape;
 
 /// Maximum word length to compare, in bytes. The limit is needed because computing the edit
 /// distance takes quadratic time.
 const WORD_MAX: usize = 256;
+
+static CONNECTION_OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Sets the options, quoted for a shell, that [`command`] adds. Only Tenure's own programs call it,
+/// once, with the options that they were started with.
+pub fn set_connection_options(options: Vec<String>) {
+    CONNECTION_OPTIONS.get_or_init(|| options);
+}
+
+/// Completes a suggested command, so that it reaches the same cluster when it is pasted. Call it
+/// while composing a message: in finished text, a suggestion looks just like a user's data.
+pub fn command(line: &str) -> String {
+    if !line.starts_with("tenure ") || line.starts_with("tenure node") {
+        return line.to_owned();
+    }
+    let is_given = |option: &&String| option.starts_with("--connect") && line.contains("--connect");
+    let options = CONNECTION_OPTIONS.get().into_iter().flatten().filter(|option| !is_given(option));
+    let options: String = options.map(|option| format!(" {option}")).collect();
+    let (own, program) = line.split_at(line.find(" -- ").unwrap_or(line.len()));
+    format!("{own}{options}{program}")
+}
 
 /// Case-insensitive Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {

@@ -1,5 +1,6 @@
 //! Text for operators: durations, counts and truncation.
 
+use std::borrow::Cow;
 use std::fmt::{self, Debug, Write};
 use std::time::Duration;
 
@@ -7,6 +8,9 @@ const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
+
+/// The most bytes of a value that an error quotes.
+const EXCERPT_MAX: usize = 128;
 
 /// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
 pub fn format_duration(time: Duration) -> String {
@@ -31,6 +35,25 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 pub fn truncated(text: &str, max: usize) -> &str {
     let end = (0..=text.len().min(max)).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or(0)]
+}
+
+/// Returns the part of a value that an error quotes: at most one line. An invalid value may be a
+/// whole file that was passed by mistake.
+pub fn excerpt(value: &str) -> Cow<'_, str> {
+    let head = truncated(value, EXCERPT_MAX);
+    // A line ending at the very end stays, because it may be what makes the value invalid.
+    let line = head.split_inclusive('\n').next().unwrap_or_default();
+    if line.len() == value.len() { value.into() } else { format!("{}...", line.trim_end()).into() }
+}
+
+/// Drops the middle of a very long cause. Causes from libraries and paths can hold a whole value,
+/// which [`excerpt`] has had no chance to shorten.
+pub(super) fn abridged(cause: String) -> String {
+    if cause.len() <= 8 * EXCERPT_MAX {
+        return cause;
+    }
+    let tail = truncated(&cause, cause.len() - 3 * EXCERPT_MAX).len();
+    format!("{}...{}", truncated(&cause, 2 * EXCERPT_MAX), &cause[tail..])
 }
 
 /// Names an operation or a query by its nested enum variants, such as `Schedules Define`. The

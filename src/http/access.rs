@@ -133,7 +133,7 @@ fn check_token(settings: &Config, setting: &str, request: &OpsRequest<'_>) -> Re
         let text = format!("forbidden: this request requires a token, but {setting} is not set");
         return Err(Denial { response: OpsResponse::text(403, &text), cause: None });
     }
-    let token = secret_file::read(Path::new(path)).map_err(|error| Denial {
+    let token = secret_file::read_token(Path::new(path)).map_err(|error| Denial {
         response: OpsResponse::text(403, &format!("cannot read {setting}; see the log")),
         cause: Some(format!("cannot read {setting}: {}", error.message())),
     })?;

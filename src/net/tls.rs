@@ -7,7 +7,6 @@
 use std::collections::HashSet;
 use std::fmt;
 use std::fs;
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -22,8 +21,9 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 
-use crate::base::permissions::{self, Protection};
+use crate::base::permissions::Protection;
 use crate::base::sync::lock;
+use crate::base::user_file::UserFile;
 use crate::base::{Clock, Error, NodeId, Result, Status};
 
 use super::cert::{Certificate, Fingerprint};
@@ -31,8 +31,6 @@ use super::hello::Party;
 use super::trust::{CertificateUsage, ChainEntry, SignedChain, Trust, unix_time};
 use super::verifier::ChainVerifier;
 
-/// Maximum size of each file, in bytes.
-const FILE_MAX: u64 = 1 << 20;
 const ALPN: &[u8] = b"tenure/1";
 const UNSUPPORTED_KEY: &str = "the private key is invalid or unsupported; use ECDSA with P-256 or \
                                P-384, Ed25519, or RSA with 2048 to 4096 bits";
@@ -168,16 +166,11 @@ fn read(path: &Path, protection: Protection) -> Result<Vec<u8>> {
     if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(invalid(path, "it is not a regular file"));
     }
-    let failed = |e: std::io::Error| Error::io(format_args!("cannot read {}", path.display()), &e);
-    let mut bytes = Vec::new();
-    permissions::open(path, protection)?
-        .take(FILE_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(failed)?;
-    if bytes.len() as u64 > FILE_MAX {
-        return Err(invalid(path, format_args!("the file exceeds {FILE_MAX} bytes")));
-    }
-    Ok(bytes)
+    let text = UserFile::open(path, protection).and_then(|file| file.lossy_text());
+    text.map(String::into_bytes).map_err(|error| match error.status() {
+        Status::InvalidArgument => Error::new(Status::Refused, error.message().to_owned()),
+        _ => error,
+    })
 }
 
 fn stamp_of(metadata: &fs::Metadata) -> FileStamp {
@@ -193,7 +186,7 @@ fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<Fingerprint>, usize>
             .iter()
             .copied()
             .take_while(|b| *b != b'#')
-            .filter(|b| !b" \t\r:".contains(b))
+            .filter(|b| !b" \t:".contains(b))
             .collect();
         if digits.is_empty() {
             continue;

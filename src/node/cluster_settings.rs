@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Env;
-use crate::base::permissions::{self, Protection};
+use crate::base::permissions::Protection;
+use crate::base::text::excerpt;
+use crate::base::user_file::UserFile;
 use crate::base::{Clock, Config, Error, NodeId, Result, SystemRng};
 use crate::client;
 use crate::consensus::{ElectionTiming, NodeAddresses};
@@ -15,6 +17,9 @@ use crate::ledger::AclTable;
 use crate::net::{
     self, Party, Secret, Tcp, TcpOptions, Tls, TlsFiles, TlsOwner, TransportSecurity,
 };
+
+/// The longest name in the DNS, in bytes.
+const HOST_MAX: usize = 255;
 
 /// Returns whether these settings make the node a member of a cluster.
 pub(super) fn is_member(config: &Config) -> Result<bool> {
@@ -28,7 +33,7 @@ pub(super) fn split_address<'a>(setting: &str, address: &'a str) -> Result<(&'a 
     let invalid = |problem: &str| {
         Error::invalid(
             setting,
-            format_args!("{:?}: {problem}", address.escape_default().to_string()),
+            format_args!("{:?}: {problem}", excerpt(address).escape_default().to_string()),
         )
     };
     if address.contains("://") {
@@ -38,6 +43,9 @@ pub(super) fn split_address<'a>(setting: &str, address: &'a str) -> Result<(&'a 
     let port =
         port.parse::<u16>().map_err(|_| invalid("the port must be a number from 0 to 65535"))?;
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
+    if bare.len() > HOST_MAX {
+        return Err(invalid("the host name is too long"));
+    }
     if bare.is_empty() || bare.chars().any(|c| c.is_whitespace() || c.is_control()) {
         return Err(invalid("the host is empty or contains whitespace"));
     }
@@ -63,7 +71,8 @@ pub(super) fn validate_dial_address<'a>(setting: &str, address: &'a str) -> Resu
 }
 
 fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 fn split_list(text: &str) -> impl Iterator<Item = &str> {
@@ -77,7 +86,10 @@ fn initial_members(config: &Config, node: &NodeId) -> Result<Vec<(String, String
         let (name, address) = peer.split_once('=').ok_or_else(|| {
             Error::invalid(
                 "peers",
-                format_args!("{:?}: expected name=host:port", peer.escape_default().to_string()),
+                format_args!(
+                    "{:?}: expected name=host:port",
+                    excerpt(peer).escape_default().to_string()
+                ),
             )
         })?;
         let (name, address) = (name.trim(), address.trim());
@@ -86,7 +98,7 @@ fn initial_members(config: &Config, node: &NodeId) -> Result<Vec<(String, String
         if members.iter().any(|(n, _)| n == name) {
             return Err(Error::invalid("peers", format_args!("{name} is listed twice")));
         }
-        if let Some((other, _)) = members.iter().find(|(_, a)| a == address) {
+        if let Some((other, _)) = members.iter().find(|(_, a)| a.eq_ignore_ascii_case(address)) {
             return Err(Error::invalid(
                 "peers",
                 format_args!("{other} and {name} have the same address {address}"),
@@ -101,10 +113,13 @@ fn initial_members(config: &Config, node: &NodeId) -> Result<Vec<(String, String
 }
 
 fn seeds(config: &Config) -> Result<Vec<String>> {
+    let own = [config.get("advertise")?, config.get("listen")?];
     let mut addresses: Vec<String> = Vec::new();
     for seed in split_list(config.get("seeds")?) {
         validate_dial_address("seeds", seed)?;
-        if !addresses.iter().any(|s| s == seed) {
+        // A node recognizes itself among the seeds by the spelling of its address.
+        let seed = own.into_iter().find(|own| own.eq_ignore_ascii_case(seed)).unwrap_or(seed);
+        if !addresses.iter().any(|s| s.eq_ignore_ascii_case(seed)) {
             addresses.push(seed.to_owned());
         }
     }
@@ -205,10 +220,9 @@ fn read_acl_file(config: &Config) -> Result<Arc<AclTable>> {
     if file.is_empty() {
         return Ok(Arc::default());
     }
-    let opened = permissions::open(Path::new(file), Protection::Integrity)
+    let text = UserFile::open(Path::new(file), Protection::Integrity)
+        .and_then(|file| file.text())
         .map_err(|e| Error::invalid("acl_file", e.message()))?;
-    let text = std::io::read_to_string(opened)
-        .map_err(|e| Error::invalid("acl_file", format_args!("{file}: {e}")))?;
     let table = AclTable::parse(&text)
         .map_err(|e| Error::new(e.status(), format!("{} ({file})", e.message())))?;
     if table.allows_all() {
@@ -309,7 +323,7 @@ pub(super) fn options(
         validate_dial_address("advertise", &advertise)?;
     }
     if let Some((_, own_address)) = initial_members.iter().find(|(name, _)| name == node.as_str()) {
-        if !advertise.is_empty() && advertise != *own_address {
+        if !advertise.is_empty() && !advertise.eq_ignore_ascii_case(own_address) {
             return Err(Error::invalid(
                 "advertise",
                 format_args!(
@@ -396,7 +410,7 @@ pub(super) fn client(
     let mut addresses: Vec<String> = Vec::new();
     for address in split_list(config.get("connect")?) {
         validate_dial_address("connect", address)?;
-        if !addresses.iter().any(|a| a == address) {
+        if !addresses.iter().any(|a| a.eq_ignore_ascii_case(address)) {
             addresses.push(address.to_owned());
         }
     }

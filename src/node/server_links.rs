@@ -157,7 +157,7 @@ impl ServerLinks {
         let net = cluster.for_servers(responder.clone())?;
         let (host, port) = split_address(SETTING, address)?;
         // Debian maps a machine's own name to 127.0.1.1, which other machines cannot reach.
-        let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
+        let is_name = !host.eq_ignore_ascii_case("localhost") && host.parse::<IpAddr>().is_err();
         let own_name = (is_name && net.is_needlessly_local(address).await).then(|| host.to_owned());
         let address = if own_name.is_some() { format!("0.0.0.0:{port}") } else { address.into() };
         let bound = net.listen(&address, AllowedParties::All).await.map_err(|error| {

@@ -6,6 +6,7 @@ use super::parameters::ParameterValues;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{Definition, DefinitionAction};
 use crate::base::clock::NS_PER_MS;
+use crate::base::text::excerpt;
 use crate::base::{Error, Result, Status};
 use crate::catalog::{CatalogChange, CatalogStep, CommittedChange, ObjectEdit, ObjectName};
 use crate::ledger::schedules::Schedule;
@@ -113,7 +114,7 @@ impl TransactionBlock {
         let at =
             self.savepoints.iter().rposition(|savepoint| savepoint.name.eq_ignore_ascii_case(name));
         at.ok_or_else(|| {
-            let text = format!("savepoint {name:?} does not exist");
+            let text = format!("savepoint {name:?} does not exist", name = excerpt(name));
             StatementError::new(SqlState::InvalidSavepoint, text)
         })
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::Parameter;
 use super::table::{Column, text};
+use crate::base::text::excerpt;
 use crate::replication::ReadLevel;
 
 /// Default for `tenure.ddl_wait`: how long DDL waits until all hosts have applied the change and
@@ -121,6 +122,7 @@ impl SessionParameter {
                 Time => "a duration such as 5s",
                 Any | Fixed(_) => self.default,
             };
+            let value = excerpt(&value);
             let text = format!("{}: {value:?} is not supported; expected {expected}", self.name());
             StatementError::new(SqlState::InvalidParameterValue, text)
         })

@@ -12,6 +12,7 @@ use super::statement::{
 };
 use super::table::Table;
 use crate::base::suggestions::did_you_mean;
+use crate::base::text::excerpt;
 use crate::replication::ReadLevel;
 
 /// Leading keywords of all statements.
@@ -123,8 +124,10 @@ impl Parser {
             return (self.length, String::new());
         };
         let text = match lexeme {
-            Lexeme::Word(word) => word.clone(),
-            Lexeme::Text(text) => format!("'{}'", text.escape_ascii()),
+            Lexeme::Word(word) => excerpt(word).into_owned(),
+            Lexeme::Text(text) => {
+                format!("'{}'", excerpt(&text.escape_ascii().to_string()))
+            }
             Lexeme::Symbol(symbol) => symbol.to_string(),
         };
         (*at, text)
@@ -400,7 +403,7 @@ impl Parser {
                 || Table::ALL.iter().map(|table| table.name()).collect::<Vec<_>>().join(", ");
             let hint =
                 if hint.is_empty() { format!("; the tables are {}", tables()) } else { hint };
-            let text = format!("table {name:?} does not exist{hint}");
+            let text = format!("table {:?} does not exist{hint}", excerpt(&name));
             return Err(StatementError::new(SqlState::UndefinedTable, text));
         };
         Ok(Statement::Show { table, filter: self.filter()? })
@@ -440,6 +443,7 @@ impl Parser {
     fn parameter(&mut self) -> Parsed<Parameter> {
         let name = self.name("a parameter")?;
         parameter(&name.to_ascii_lowercase()).ok_or_else(|| {
+            let name = excerpt(&name);
             let text = format!("unrecognized parameter {name:?}; see docs/reference/statements.md");
             StatementError::new(SqlState::UndefinedObject, text)
         })
@@ -532,7 +536,8 @@ impl Parser {
                     value.parse().ok().filter(|seconds| *seconds <= DEFINITION_WAIT_MAX_S);
                 let seconds = seconds.ok_or_else(|| {
                     let text = format!(
-                        "ddl_wait: expected 0 to {DEFINITION_WAIT_MAX_S} seconds, got {value:?}"
+                        "ddl_wait: expected 0 to {DEFINITION_WAIT_MAX_S} seconds, got {:?}",
+                        excerpt(&value)
                     );
                     StatementError::new(SqlState::InvalidParameterValue, text)
                 })?;

@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 use std::ffi::c_char;
-use std::fs::File;
-use std::io::Read;
+use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tenure::base::sync::lock;
+use tenure::base::user_file::UserFile;
 use tenure::base::{Config, Error, Result, Status};
 use tenure::node::{Node, Watch};
 
@@ -150,14 +150,7 @@ fn read_config(path: &str) -> Result<String> {
     if path.is_empty() {
         return Err(Error::invalid("path", "must not be empty"));
     }
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(CONFIG_MAX as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| Error::io(format_args!("cannot read {path}"), &error))?;
-    if bytes.len() > CONFIG_MAX {
-        return Err(Error::invalid(path, "is larger than 1 MiB"));
-    }
-    let lines = String::from_utf8(bytes).map_err(|error| Error::invalid(path, error))?;
+    let lines = UserFile::open_unprotected(Path::new(path))?.text()?;
     Config::new()
         .load(&lines)
         .map_err(|error| Error::new(error.status(), format!("{path}, {}", error.message())))?;

@@ -9,6 +9,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDelta, PyDict, PyFloat, PyInt, PyString};
 use tenure::base::Key;
+use tenure::base::text::excerpt;
 use tenure::node::{LockMode, LockOptions, Renew};
 
 use crate::errors::{invalid, raise};
@@ -148,7 +149,7 @@ pub fn lock_options(
                         return Err(invalid(
                             py,
                             "renew",
-                            format_args!("expected auto or manual, not {other:?}"),
+                            format_args!("expected auto or manual, not {:?}", excerpt(other)),
                         ));
                     }
                 };
@@ -178,7 +179,7 @@ pub fn lock_options(
             return Err(invalid(
                 py,
                 "mode",
-                format_args!("expected exclusive, shared or semaphore, not {other:?}"),
+                format_args!("expected exclusive, shared or semaphore, not {:?}", excerpt(other)),
             ));
         }
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyAny, PyBytes, PyDict};
+use tenure::base::text::excerpt;
 use tenure::base::{Error, Status, process};
 use tenure::gate::{self, DenialReason, GateEvent, GateMode, WriteClass};
 use tenure::node;
@@ -59,7 +60,10 @@ fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
         other => Err(invalid(
             py,
             "write_class",
-            format_args!("expected client, replication, bootstrap or deferrable, not {other:?}"),
+            format_args!(
+                "expected client, replication, bootstrap or deferrable, not {:?}",
+                excerpt(other)
+            ),
         )),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use serde_json::{Value, json};
+use tenure::base::text::excerpt;
 use tenure::base::{Error, Result, Status};
 use tenure::replication::{
     CopyOutcome, CopyProgress, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition,
@@ -132,7 +133,9 @@ impl ShardHost for PythonHost {
 
 fn mode(py: Python<'_>, name: &str) -> PyResult<ReplicationMode> {
     let found = ReplicationMode::ALL.iter().copied().find(|mode| mode.as_str() == name);
-    found.ok_or_else(|| invalid(py, "modes", format_args!("expected sync or async, not {name:?}")))
+    found.ok_or_else(|| {
+        invalid(py, "modes", format_args!("expected sync or async, not {:?}", excerpt(name)))
+    })
 }
 
 /// The call's ID, the host's ID, the method, its arguments as JSON, and whether another worker

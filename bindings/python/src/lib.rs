@@ -46,7 +46,7 @@ use pyo3::types::PyTuple;
 use tenure::base::config::SETTINGS;
 use tenure::base::{Error, Status, process};
 use tenure_program::error::Error as ProgramError;
-use tenure_program::settings::read_client_file;
+use tenure_program::settings::{read_client_file, read_client_options};
 
 use crate::args::HostText;
 use crate::errors::raise;
@@ -101,8 +101,8 @@ mod _core {
     use super::watch::{GroupWatch, PeerWatch, Watch};
     #[pymodule_export]
     use super::{
-        client_settings, inbox_close, inbox_mark, inbox_reset, inbox_take, log_push, log_take,
-        run_command, set_log_level, settings, version,
+        client_options, client_settings, inbox_close, inbox_mark, inbox_reset, inbox_take,
+        log_push, log_take, run_command, set_log_level, settings, version,
     };
 
     use super::*;
@@ -137,10 +137,26 @@ fn settings() -> Vec<(&'static str, &'static str, &'static str)> {
 /// Returns the settings that a client takes from a file.
 #[pyfunction]
 fn client_settings(py: Python<'_>, path: PathBuf) -> PyResult<BTreeMap<String, String>> {
-    py.detach(|| read_client_file(path)).map_err(|error| match error {
+    py.detach(|| read_client_file(path)).map_err(|error| raise_program_error(py, error))
+}
+
+/// Returns the settings that the `tenure` command would take from these options.
+#[pyfunction]
+fn client_options(
+    py: Python<'_>,
+    config: Option<PathBuf>,
+    assignments: Vec<String>,
+    connect: Option<String>,
+) -> PyResult<BTreeMap<String, String>> {
+    py.detach(|| read_client_options(config, assignments, connect))
+        .map_err(|error| raise_program_error(py, error))
+}
+
+fn raise_program_error(py: Python<'_>, error: ProgramError) -> PyErr {
+    match error {
         ProgramError::Library(error) => raise(py, &error),
         other => raise(py, &Error::new(Status::InvalidArgument, other.to_string())),
-    })
+    }
 }
 
 /// Sets the minimum `logging` level of the records that are forwarded to Python.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
+use tenure::base::text::excerpt;
 use tenure::base::{Error, LocalTime, Status};
 use tenure::gate::{RouteDenial, RouteRef};
 use tenure::node;
@@ -143,7 +144,7 @@ impl Shards {
             "off" => BalanceMode::Off,
             "now" => BalanceMode::Now,
             other => {
-                let message = format!("expected on, off or now, not {other:?}");
+                let message = format!("expected on, off or now, not {:?}", excerpt(other));
                 return Err(invalid(py, "mode", message));
             }
         };

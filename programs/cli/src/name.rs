@@ -1,6 +1,6 @@
 //! Names on the command line and in output.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::str::FromStr;
@@ -10,6 +10,7 @@ use serde_json::Value;
 use tenure::base::escape::{escape, unescape};
 use tenure::base::ids::{NODE_ID_MAX, NodeId};
 use tenure::base::suggestions;
+use tenure::base::text::excerpt;
 
 use crate::error::{Error, Result};
 
@@ -83,6 +84,47 @@ impl ValueParserFactory for Name {
     fn value_parser() -> ValueParser {
         let parse = |text: OsString| unescape(text.as_bytes()).map(Name).map_err(Error::from);
         OsStringValueParser::new().try_map(parse).into()
+    }
+}
+
+/// How `lock` and `once` read their name.
+///
+/// They compete with programs that pass the same text to the library, so they take it literally.
+/// A name that looks like one that Tenure has printed is rejected, because the wrong guess would
+/// let two holders run at once.
+#[derive(clap::Args)]
+pub struct NameSyntax {
+    /// Take the name literally, even if it contains \\, \xNN or \u{
+    #[arg(long, conflicts_with = "escaped")]
+    literal: bool,
+    /// Decode the name's escapes, with which other commands print it
+    #[arg(long)]
+    escaped: bool,
+}
+
+impl NameSyntax {
+    /// Returns the name that an argument stands for.
+    ///
+    /// # Errors
+    /// A usage error if the argument is ambiguous, or has a malformed escape.
+    pub fn parse(&self, argument: &OsStr) -> Result<Name> {
+        let text = argument.as_bytes();
+        if self.escaped {
+            return Ok(Name(unescape(text)?));
+        }
+        let is_escape = |at: usize| match &text[at..] {
+            [b'\\', b'\\', ..] | [b'\\', b'u', b'{', ..] => true,
+            [b'\\', b'x', high, low, ..] => high.is_ascii_hexdigit() && low.is_ascii_hexdigit(),
+            _ => false,
+        };
+        if !self.literal && (0..text.len()).any(is_escape) {
+            return Err(Error::usage(format!(
+                "cannot use the name {}: its backslash may start an escape; pass --literal, or \
+                 --escaped for a name that Tenure has printed",
+                excerpt(&argument.to_string_lossy())
+            )));
+        }
+        Ok(Name::new(text))
     }
 }
 

@@ -4,11 +4,11 @@
 //! Tenure, so that all machines compute the same ones. If cron is ahead of that data, the tick that
 //! is due is still the previous one, which has run, and the job would be skipped without a word.
 
-use std::fs;
 use std::path::Path;
 
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
+use tenure::base::user_file::UserFile;
 use tenure::ledger::schedules::calendar::{self, Calendar, zone_data};
 
 use crate::error::{Error, Result};
@@ -76,7 +76,8 @@ pub struct StrayStart {
 impl MachineZone {
     fn read(setting: &str, directory: &str) -> MachineZone {
         let file = Path::new(directory).join(setting);
-        let rules = fs::read(&file).ok().and_then(|data| TimeZone::tzif(setting, &data).ok());
+        let data = UserFile::open_unprotected(&file).ok();
+        let rules = data.and_then(|data| TimeZone::tzif(setting, data.bytes()).ok());
         let (name, rules) = match file.canonicalize() {
             _ if !setting.starts_with('/') => {
                 (Some(setting.to_owned()), rules.or_else(|| TimeZone::posix(setting).ok()))

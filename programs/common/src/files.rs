@@ -7,11 +7,13 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use tenure::base::user_file::UserFile;
 
 use crate::error::{Error, Result};
 
@@ -91,17 +93,12 @@ impl InputFile {
         Ok(file)
     }
 
-    /// Reads the whole file.
+    /// Reads text of at most `limit` bytes.
     ///
     /// # Errors
-    /// An I/O error, or a usage error if the file is not UTF-8.
-    pub fn read_text(&self) -> Result<String> {
-        let mut bytes = Vec::new();
-        self.open()?.read_to_end(&mut bytes).map_err(|error| self.failed(&error))?;
-        String::from_utf8(bytes).map_err(|error| {
-            let offset = error.utf8_error().valid_up_to();
-            Error::usage(format!("cannot read {self}: byte {offset} is not UTF-8"))
-        })
+    /// Those of [`UserFile::read`] and [`UserFile::text`].
+    pub fn read_text(&self, limit: usize) -> Result<String> {
+        Ok(UserFile::read(self.open()?, self, limit)?.text()?)
     }
 }
 

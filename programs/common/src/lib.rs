@@ -15,6 +15,8 @@ pub mod version;
 
 use std::ffi::OsString;
 
+use tenure::base::suggestions;
+
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::output::Output;
@@ -55,7 +57,11 @@ pub fn run<P: Program>(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Err(error) => return parser::report(&error).0,
     };
     let (json, is_server) = (invocation.options.json, invocation.command.is_server());
-    let out = Output::new(json, invocation.options.settings.connection_options());
+    // A server's messages go to its clients, which have options of their own.
+    if !json && !is_server {
+        suggestions::set_connection_options(invocation.options.settings.connection_options());
+    }
+    let out = Output::new(json);
     let result = execute(invocation).or_else(|error| {
         // A log collector reads a server's standard error, and expects a log record on every line.
         if is_server && !json && logging::is_installed() {
@@ -75,8 +81,7 @@ pub fn run<P: Program>(arguments: impl IntoIterator<Item = OsString>) -> u8 {
 
 fn execute(Invocation { options, command }: Invocation<impl Program>) -> Result<Exit> {
     logging::install(&options.logging, command.is_server())?;
-    let out = Output::new(options.json, options.settings.connection_options());
-    let context = Context::new(options.settings, out);
+    let context = Context::new(options.settings, Output::new(options.json));
     if !command.handles_signals() {
         signals::watch()?;
     }

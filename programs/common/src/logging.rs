@@ -16,6 +16,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use tenure::base::escape::printable;
 use tenure::base::log_level::record_level;
+use tenure::base::text::excerpt;
 use tracing::Metadata;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::filter_fn;
@@ -112,7 +113,11 @@ fn flag_or_variable<T: ValueEnum>(flag: Option<T>, name: &str) -> Result<Option<
         T::from_str(&text, true).map_err(|_| {
             let values = T::value_variants().iter().filter_map(T::to_possible_value);
             let values: Vec<_> = values.map(|value| value.get_name().to_owned()).collect();
-            Error::usage(format!("{name}: {text:?} is not one of {}", values.join(", ")))
+            Error::usage(format!(
+                "{name}: {text:?} is not one of {}",
+                values.join(", "),
+                text = excerpt(&text)
+            ))
         })
     };
     variable(name)?.map(parse).transpose()

@@ -24,47 +24,14 @@ const ERASE_LINE: &str = "\r\x1b[K";
 /// The methods that print results fail if standard output cannot be written.
 pub struct Output {
     json: bool,
-    connection_options: Vec<String>,
     is_stdout_reserved: Cell<bool>,
     last_progress: Cell<Option<Instant>>,
 }
 
 impl Output {
-    /// Creates an output for text or, if `json` is set, for JSON. Suggested commands get the
-    /// `connection_options`.
-    pub fn new(json: bool, connection_options: Vec<String>) -> Output {
-        Output {
-            json,
-            connection_options,
-            is_stdout_reserved: Cell::new(false),
-            last_progress: Cell::new(None),
-        }
-    }
-
-    /// Adds the connection options to a suggested `tenure` command, so that it works when pasted.
-    pub fn suggested(&self, command: &str) -> String {
-        if !command.starts_with("tenure ") || command.starts_with("tenure node") {
-            return command.to_owned();
-        }
-        let is_given =
-            |option: &&String| option.starts_with("--connect") && command.contains("--connect");
-        let options = self.connection_options.iter().filter(|option| !is_given(option));
-        let options: String = options.map(|option| format!(" {option}")).collect();
-        let (own, program) = command.split_at(command.find(" -- ").unwrap_or(command.len()));
-        format!("{own}{options}{program}")
-    }
-
-    /// Applies [`Output::suggested`] to the commands that a text has in backticks.
-    pub(crate) fn with_suggestions(&self, text: impl Display) -> String {
-        let text = text.to_string();
-        if !text.contains('`') {
-            return text;
-        }
-        let parts = text.split('`').enumerate();
-        let part = |(at, part): (usize, &str)| {
-            if at % 2 == 1 { self.suggested(part) } else { part.to_owned() }
-        };
-        parts.map(part).collect::<Vec<_>>().join("`")
+    /// Creates an output for text or, if `json` is set, for JSON.
+    pub fn new(json: bool) -> Output {
+        Output { json, is_stdout_reserved: Cell::new(false), last_progress: Cell::new(None) }
     }
 
     /// Sends further results to standard error, because standard output carries a file.
@@ -97,7 +64,7 @@ impl Output {
 
     /// Prints one line, unless the output is JSON.
     pub fn text(&self, line: impl Display) -> Result<()> {
-        if self.json { Ok(()) } else { self.raw(printable(&self.with_suggestions(line)) + "\n") }
+        if self.json { Ok(()) } else { self.raw(printable(&line.to_string()) + "\n") }
     }
 
     /// Prints each row as JSON, or else a table of the fields in `columns`. A table without rows is
@@ -157,7 +124,7 @@ impl Output {
             let error = json!({ "error": code, "message": message.to_string() });
             write_stderr(&format!("{error}\n"));
         } else {
-            notice(self.with_suggestions(message));
+            notice(message);
         }
     }
 }

@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
+use tenure::base::text::excerpt;
 
 use crate::error::Exit;
 use crate::{Program, files, logging, settings};
@@ -45,7 +46,7 @@ pub(crate) struct Invocation<P> {
 impl<P: Program> Invocation<P> {
     pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut parser = definition::<P>();
-        let matches = parser.try_get_matches_from_mut(arguments)?;
+        let matches = parser.try_get_matches_from_mut(arguments).map_err(with_excerpts)?;
         let CommandLine { version, command, mut options } =
             CommandLine::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))?;
         options.settings.assignments = assignments(&matches);
@@ -108,6 +109,22 @@ fn assignments(matches: &ArgMatches) -> Vec<String> {
         .flat_map(|level| level.get_many::<String>("set").unwrap_or_default())
         .cloned()
         .collect()
+}
+
+/// Shortens the arguments that an error quotes.
+fn with_excerpts(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand, ContextKind::InvalidValue]
+    {
+        if let Some(ContextValue::String(whole)) = error.get(kind)
+            && excerpt(whole) != whole.as_str()
+        {
+            let short = excerpt(whole).into_owned();
+            error.insert(kind, ContextValue::String(short));
+            // The tips repeat the argument.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
 }
 
 /// Prints a usage error or the requested help.

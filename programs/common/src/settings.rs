@@ -11,10 +11,13 @@ use std::env::{self, VarError};
 use std::fmt::Display;
 use std::path::PathBuf;
 
-use tenure::base::Config;
-use tenure::base::config::SETTINGS;
+use tenure::base::config::{SETTINGS, Setting, SettingType};
 use tenure::base::escape::shell_quote;
+use tenure::base::settings_file::{self, variable_name};
 use tenure::base::suggestions::did_you_mean;
+use tenure::base::text::excerpt;
+use tenure::base::user_file::FILE_MAX;
+use tenure::base::{self, Config, Status};
 
 use crate::error::{Error, Result};
 use crate::files::{InputFile, NOT_A_STREAM, STANDARD_STREAM, named_path};
@@ -24,29 +27,34 @@ const MEMBER_ROLE: [&str; 4] = ["data_dir", "listen", "peers", "seeds"];
 
 /// Further settings that belong to one member. A client that applied them would claim that
 /// member's name or ports.
-const MEMBER_DETAILS: [&str; 11] = [
-    "acl_file",
+const MEMBER_DETAILS: [&str; 9] = [
     "advertise",
     "advertise_clients",
     "first_token",
     "gossip_advertise",
     "gossip_listen",
-    "join_token",
     "listen_clients",
     "node_id",
     "ops_listen",
     "take_over",
 ];
 
+/// Settings that a client has no use for, even if the member's role is given elsewhere.
+const NEVER_FOR_CLIENTS: [&str; 2] = ["acl_file", "join_token"];
+
 /// Settings that `tenure node` applies itself. The library does not know them.
-const NODE_COMMAND: [&str; 6] = [
-    "sentinel_alternate_password_file",
-    "sentinel_listen",
-    "sentinel_password_file",
-    "sentinel_peers",
-    "sentinel_tls_cert",
-    "sentinel_tls_key",
+const NODE_COMMAND: [Setting; 6] = [
+    text_setting("sentinel_alternate_password_file", "path"),
+    text_setting("sentinel_listen", "host:port"),
+    text_setting("sentinel_password_file", "path"),
+    text_setting("sentinel_peers", "host:port,..."),
+    text_setting("sentinel_tls_cert", "path"),
+    text_setting("sentinel_tls_key", "path"),
 ];
+
+const fn text_setting(name: &'static str, format: &'static str) -> Setting {
+    Setting { name, value_type: SettingType::Text(format), default: "", description: "" }
+}
 
 /// This setting belongs to a database server that shares the file or the environment.
 const SERVER_ADDRESS: &str = "failsafe_listen";
@@ -61,8 +69,23 @@ pub fn read_client_file(path: PathBuf) -> Result<BTreeMap<String, String>> {
     let mut settings = Settings::default();
     settings.load(&InputFile::from(path.into_os_string()))?;
     settings.remove_member_settings();
-    NODE_COMMAND.iter().chain([&SERVER_ADDRESS]).for_each(|name| settings.remove(name));
-    Ok(settings.0)
+    settings.remove(SERVER_ADDRESS);
+    Ok(settings.into_library_settings())
+}
+
+/// Returns the library's settings that a client takes from `--config`, the environment, `--set` and
+/// `--connect`. It serves the programs that are written in Python.
+///
+/// # Errors
+/// An I/O error, or a usage error that names the source of an invalid setting.
+pub fn read_client_options(
+    config: Option<PathBuf>,
+    assignments: Vec<String>,
+    connect: Option<String>,
+) -> Result<BTreeMap<String, String>> {
+    let config = config.map(|path| InputFile::from(path.into_os_string()));
+    let sources = Sources { connect, config, loaded: OnceCell::new(), assignments };
+    Ok(sources.for_client()?.into_library_settings())
 }
 
 /// The options that select settings.
@@ -169,7 +192,7 @@ impl Settings {
         if value == STANDARD_STREAM && is_path(name) {
             return Err(Error::usage(format!("{name}: {NOT_A_STREAM}")));
         }
-        if !NODE_COMMAND.contains(&name) {
+        if !is_for_node_command(name) {
             Config::new().set(name, value)?;
         }
         self.0.insert(name.to_owned(), value.to_owned());
@@ -191,7 +214,7 @@ impl Settings {
     pub fn to_config(&self) -> Result<Config> {
         let mut config = Config::new();
         for (name, value) in &self.0 {
-            if !NODE_COMMAND.contains(&name.as_str()) {
+            if !is_for_node_command(name) {
                 config.set(name, value)?;
             }
         }
@@ -204,6 +227,7 @@ impl Settings {
     }
 
     fn remove_member_settings(&mut self) {
+        NEVER_FOR_CLIENTS.iter().for_each(|name| self.remove(name));
         if MEMBER_ROLE.iter().any(|name| self.get(name).is_some()) {
             MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).for_each(|name| self.remove(name));
         }
@@ -216,13 +240,18 @@ impl Settings {
     }
 
     fn load(&mut self, file: &InputFile) -> Result<()> {
-        for (line, number) in file.read_text()?.lines().map(str::trim).zip(1..) {
-            if !line.is_empty() && !line.starts_with('#') {
-                self.assign(line)
-                    .map_err(|error| located(format_args!("{file}, line {number}"), &error))?;
-            }
-        }
-        Ok(())
+        let mut set = |name: &str, value: &str| {
+            let result = self.set(name, value);
+            result.map_err(|error| base::Error::new(Status::InvalidArgument, error.to_string()))
+        };
+        settings_file::parse(&file.read_text(FILE_MAX)?, &NODE_COMMAND, &mut set)
+            .map_err(|error| Error::usage(format!("{file}, {}", error.message())))
+    }
+
+    /// Returns the settings that the library of a client knows.
+    fn into_library_settings(mut self) -> BTreeMap<String, String> {
+        self.0.retain(|name, _| !is_for_node_command(name));
+        self.0
     }
 }
 
@@ -237,12 +266,12 @@ pub fn variable(name: &str) -> Result<Option<String>> {
     }
 }
 
-fn variable_name(setting: &str) -> String {
-    format!("TENURE_{}", setting.replace('.', "_").to_ascii_uppercase())
+fn setting_names<'a>() -> impl Iterator<Item = &'a str> {
+    SETTINGS.iter().copied().chain(NODE_COMMAND).map(|setting| setting.name)
 }
 
-fn setting_names<'a>() -> impl Iterator<Item = &'a str> {
-    SETTINGS.iter().map(|setting| setting.name).chain(NODE_COMMAND)
+fn is_for_node_command(name: &str) -> bool {
+    NODE_COMMAND.iter().any(|setting| setting.name == name)
 }
 
 fn is_setting(name: &str) -> bool {
@@ -259,7 +288,7 @@ fn unknown(name: &str) -> Error {
     } else {
         did_you_mean(name, setting_names())
     };
-    Error::usage(format!("unknown setting {name}{hint}"))
+    Error::usage(format!("unknown setting {}{hint}", excerpt(name)))
 }
 
 fn located(source: impl Display, error: &Error) -> Error {
@@ -274,7 +303,13 @@ mod tests {
 
     #[test]
     fn member_settings_exist() {
-        assert!(MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).all(|name| is_setting(name)));
+        assert!(
+            MEMBER_ROLE
+                .iter()
+                .chain(&MEMBER_DETAILS)
+                .chain(&NEVER_FOR_CLIENTS)
+                .all(|name| is_setting(name))
+        );
     }
 
     #[test]

@@ -88,8 +88,7 @@ impl<'a> Table<'a> {
             return self.push_cells(row, &[]);
         }
         let row = serde_json::to_value(row)?;
-        let text = |column: &&str| self.out.with_suggestions(cell(&row[*column]));
-        self.aligner.push(self.columns.iter().map(text));
+        self.aligner.push(self.columns.iter().map(|column| cell(&row[*column])));
         self.end_row()
     }
 

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
+use tenure::base::user_file::UserFile;
 use tenure::base::{Rng, SystemRng};
 use tenure::node::Node;
 use tenure::statements::UserClass;
@@ -109,9 +110,8 @@ fn serve(args: ServeArgs, context: &Context) -> Result<Exit> {
 }
 
 fn add_user(name: &str, class: UserClass, context: &Context) -> Result<Exit> {
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(|error| Error::io("read the password", &error))?;
-    let password = line.trim_end_matches(['\r', '\n']);
+    let line = UserFile::read_line(io::stdin().lock(), "the password")?.text()?;
+    let password = line.trim();
     if password.is_empty() || !password.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         let message =
             format!("cannot add user {name}: the password must be non-empty printable ASCII");

@@ -70,7 +70,9 @@ def to_unix_ms(argument: str, value: datetime | str) -> int:
     if isinstance(value, str):
         value = datetime.fromisoformat(value)
     if not isinstance(value, datetime):
-        raise TypeError(f"{argument}: expected a datetime or an ISO 8601 string, got {value!r}")
+        raise TypeError(
+            f"{argument}: expected a datetime or an ISO 8601 string, got {value!r:.128}"
+        )
     if value.tzinfo is None:
         raise InvalidArgumentError(f"{argument}: {value} has no time zone")
     return (value - EPOCH) // timedelta(milliseconds=1)
@@ -82,7 +84,9 @@ def _minute(argument: str, text: Any) -> int:
         hour, minute = int(hours), int(minutes or 0)
         if (hour < 24 and minute < 60) or (hour, minute) == (24, 0):
             return hour % 24 * 60 + minute
-    raise InvalidArgumentError(f'{argument}: {text!r} is not a time of day, "00:00" to "24:00"')
+    raise InvalidArgumentError(
+        f'{argument}: {text!r:.128} is not a time of day, "00:00" to "24:00"'
+    )
 
 
 def _days(argument: str, names: str | Iterable[str]) -> int:
@@ -92,7 +96,7 @@ def _days(argument: str, names: str | Iterable[str]) -> int:
         number = next((n for n, day in enumerate(_DAYS) if short in (day, day[:3])), None)
         if number is None:
             raise InvalidArgumentError(
-                f'{argument}: {name!r} is not a day of the week, "sun" to "sat"'
+                f'{argument}: {name!r:.128} is not a day of the week, "sun" to "sat"'
             )
         if mask >> number & 1:
             raise InvalidArgumentError(f"{argument}: {name!r} is given twice")
@@ -109,7 +113,8 @@ def _window(argument: str, value: Any) -> dict[str, Any]:
         return dict(value)
     if isinstance(value, str) or len(value) not in (2, 3):
         raise InvalidArgumentError(
-            f'{argument}: {value!r} is not ("22:00", "04:00") or ("22:00", "04:00", ["sat", "sun"])'
+            f'{argument}: {value!r:.128} is not ("22:00", "04:00") or '
+            '("22:00", "04:00", ["sat", "sun"])'
         )
     start, end, *days = value
     return {
@@ -121,7 +126,7 @@ def _window(argument: str, value: Any) -> dict[str, Any]:
 
 def _windows(argument: str, value: Any) -> list[dict[str, Any]]:
     if isinstance(value, tuple) and value and isinstance(value[0], str):
-        raise InvalidArgumentError(f"{argument}: expected a list of windows: [{value!r}]")
+        raise InvalidArgumentError(f"{argument}: expected a list of windows: [{value!r:.128}]")
     return [_window(argument, window) for window in value]
 
 
@@ -129,7 +134,7 @@ def _zone(zone: tzinfo) -> str:
     name = "UTC" if zone == timezone.utc else getattr(zone, "key", None)
     if not isinstance(name, str):
         raise InvalidArgumentError(
-            f'zone: {zone!r} has no name; pass "Europe/Berlin" or ZoneInfo("Europe/Berlin")'
+            f'zone: {zone!r:.128} has no name; pass "Europe/Berlin" or ZoneInfo("Europe/Berlin")'
         )
     return name
 
@@ -168,7 +173,8 @@ def _retry(retry: object) -> dict[str, Any]:
         return {"max": retry}
     if not isinstance(retry, Mapping):
         raise InvalidArgumentError(
-            f'retry: {retry!r} is not a number of retries, or a dict like {{"max": 3, "base": 0.5}}'
+            f"retry: {retry!r:.128} is not a number of retries, or a dict like "
+            '{"max": 3, "base": 0.5}'
         )
     return unique_fields(
         (f"{name}_ms", milliseconds(name, value)) if name in ("base", "cap") else (name, value)
@@ -191,7 +197,7 @@ def _task(task: str | Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(task, str):
         return {"kind": task}
     if not isinstance(task, Mapping):
-        raise InvalidArgumentError(f'tasks: {task!r} is not a kind, or a dict with a "kind"')
+        raise InvalidArgumentError(f'tasks: {task!r:.128} is not a kind, or a dict with a "kind"')
     return unique_fields(_task_field(*item) for item in task.items() if item[1] is not None)
 
 

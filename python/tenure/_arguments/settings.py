@@ -69,7 +69,7 @@ def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
         if not isinstance(part, str):
             raise TypeError(f"{name}: expected addresses, not {type(part).__name__}")
         if "," in part:
-            raise InvalidArgumentError(f"{name}: {part!r} contains a comma")
+            raise InvalidArgumentError(f"{name}: {part!r:.128} contains a comma")
     return ",".join(parts)
 
 
@@ -102,7 +102,8 @@ def client_settings(
 def _unknown(argument: str, known: Iterable[str]) -> UnknownOptionError:
     matches = difflib.get_close_matches(argument, known, 1)
     return UnknownOptionError(
-        f"unknown setting {argument!r}" + (f"; did you mean {matches[0]!r}?" if matches else "")
+        f"unknown setting {argument!r:.128}"
+        + (f"; did you mean {matches[0]!r}?" if matches else "")
     )
 
 

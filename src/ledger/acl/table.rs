@@ -2,6 +2,7 @@
 
 use crate::base::key::KEY_MAX;
 use crate::base::suggestions::did_you_mean;
+use crate::base::text::excerpt;
 use crate::base::{Error, Key, Result};
 
 use super::super::key_range::KeyRange;
@@ -246,8 +247,8 @@ impl AclTable {
             && let Some(number) = percent.strip_suffix('%')
         {
             let percent = number.parse().ok().filter(|n| (1..=100).contains(n));
-            let percent =
-                percent.ok_or_else(|| format!("quota {number}% is not between 1% and 100%"))?;
+            let percent = percent
+                .ok_or_else(|| format!("quota {}% is not between 1% and 100%", excerpt(number)))?;
             self.quota_index.add(&client, self.quotas.len());
             self.quotas.push(percent);
             return Ok(());
@@ -260,7 +261,7 @@ impl AclTable {
             return Err(format!("a quota must be a percentage; write {}%", arguments[0]));
         }
         if name_pattern.contains(['"', '\'']) {
-            return Err(format!("prefix {name_pattern} must not be quoted"));
+            return Err(format!("prefix {} must not be quoted", excerpt(name_pattern)));
         }
         let mut permissions = Vec::new();
         for word in arguments.iter().flat_map(|words| words.split(',')).filter(|w| !w.is_empty()) {
@@ -270,7 +271,8 @@ impl AclTable {
                 let known = Permission::ALL.map(Permission::as_str);
                 let suggestion = did_you_mean(word, known);
                 format!(
-                    "unknown permission {word:?}; expected one of {}{suggestion}",
+                    "unknown permission {:?}; expected one of {}{suggestion}",
+                    excerpt(word),
                     known.join(", ")
                 )
             })?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::tagged::{self, Decode, Encode};
+use crate::base::text::excerpt;
 use crate::base::{Error, Result};
 use crate::ledger::bounds::{LABELS_MAX, check_bytes, check_count};
 
@@ -493,7 +494,10 @@ fn name(field: &str, text: &str) -> Result<()> {
     }
     Err(Error::invalid(
         field,
-        format_args!("{text:?} must be 1 to {NAME_MAX} printable ASCII characters without spaces"),
+        format_args!(
+            "{text:?} must be 1 to {NAME_MAX} printable ASCII characters without spaces",
+            text = excerpt(text)
+        ),
     ))
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::base::suggestions::did_you_mean;
+use crate::base::text::excerpt;
 use crate::base::{Error, Result, json};
 use crate::ledger::schedules::Schedule;
 
@@ -63,7 +64,11 @@ fn check_enum_field(
         let hint = did_you_mean(&word, variants.iter().map(|(name, _)| *name));
         return Err(Error::invalid(
             field,
-            format_args!("{word:?} is not one of {}{hint}", allowed.join(", ")),
+            format_args!(
+                "{word:?} is not one of {}{hint}",
+                allowed.join(", "),
+                word = excerpt(&word)
+            ),
         ));
     };
     match (argument, &*value) {

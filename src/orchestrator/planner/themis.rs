@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::base::json::{self, JsonObject};
+use crate::base::text::excerpt;
 use crate::base::{CollectTree, Error, Result};
 use crate::ledger::schedules::{
     HistoryRecord, RunInfo, RunScope, RunState, Schedule, ScheduleInfo, Task, TaskDependency,
@@ -92,7 +93,10 @@ fn cron(frequency: &str, hour: u16, custom: &str) -> Result<String> {
         other => {
             return Err(Error::invalid(
                 "frequency",
-                format_args!("{other:?} is not one of daily, weekly, monthly, quarterly, custom"),
+                format_args!(
+                    "{other:?} is not one of daily, weekly, monthly, quarterly, custom",
+                    other = excerpt(other)
+                ),
             ));
         }
     })
@@ -113,7 +117,10 @@ impl ThemisSchedule {
             self.tasks.into_iter().map(|kind| Task { kind, ..Task::default() }).collect();
         for ThemisDependency { task_type, depends_on } in self.task_dependencies {
             let Some(task) = tasks.iter_mut().find(|task| task.kind == task_type) else {
-                let cause = format_args!("{task_type:?} is not a task of the schedule");
+                let cause = format_args!(
+                    "{task_type:?} is not a task of the schedule",
+                    task_type = excerpt(&task_type)
+                );
                 return Err(Error::invalid("task_dependencies", cause));
             };
             let dependency = |task| TaskDependency { task, allow_failure: false };

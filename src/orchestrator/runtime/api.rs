@@ -1,6 +1,7 @@
 //! The orchestrator's public API for handlers, schedules, runs and budgets.
 
 use crate::base::sync::lock;
+use crate::base::text::excerpt;
 use crate::engine::{LedgerReader, LocalLedger};
 use std::sync::Arc;
 
@@ -70,7 +71,10 @@ impl Orchestrator {
     /// Returns the error for a schedule that does not exist.
     fn unknown_schedule_error(&self, id: &str) -> Error {
         let hint = self.0.core.engine().similar_schedule(id);
-        Error::new(Status::NotFound, format!("schedule {id:?} does not exist{hint}"))
+        Error::new(
+            Status::NotFound,
+            format!("schedule {id:?} does not exist{hint}", id = excerpt(id)),
+        )
     }
 
     /// Poisons the orchestrator's node. Language bindings call this after catching a panic.
@@ -95,7 +99,10 @@ impl Orchestrator {
         if !is_name(kind) {
             return Err(Error::invalid(
                 "kind",
-                format_args!("{kind:?} must be 1 to 128 printable ASCII characters without spaces"),
+                format_args!(
+                    "{kind:?} must be 1 to 128 printable ASCII characters without spaces",
+                    kind = excerpt(kind)
+                ),
             ));
         }
         self.start_working()?;

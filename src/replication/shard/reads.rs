@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::base::text::excerpt;
 use crate::base::{Error, LocalTime, Result};
 use crate::ledger::replication::{GroupId, LogPosition};
 
@@ -58,6 +59,7 @@ impl ReadLevel {
             "eventual" => Ok(ReadLevel::Eventual),
             _ => bound().map(ReadLevel::Bounded).ok_or_else(|| {
                 let forms = "strong, bounded_staleness:<seconds up to 86400> or eventual";
+                let text = excerpt(text);
                 Error::invalid("read_consistency", format_args!("{text:?} is not one of {forms}"))
             }),
         }

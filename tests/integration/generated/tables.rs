@@ -243,9 +243,13 @@ fn settings_reference_is_current() {
         "# Settings\n\n\
          Generated from `src/base/config.rs`; `make fix` rewrites it.\n\n\
          A setting has a name and a string value. Both are the same in C (`tenure_node_opts`),\n\
-         C++ and configuration files. A file has one `name = value` per\n\
-         line, and `#` starts a comment line. A malformed or out-of-range value is rejected\n\
-         with an error that names the setting, and the previous value is kept.\n\n\
+         C++ and settings files. A malformed or out-of-range value is rejected\n\
+         with an error that names the setting, and the previous value is kept. Keywords such as\n\
+         `true`, and host names, may have any letter case.\n\n\
+         A file is UTF-8, with one `name = value` per line, and `#` starts a comment. A line may\n\
+         also be `export TENURE_NAME=value`, but nothing is expanded. Numbers, keywords and\n\
+         addresses may have quotes and a trailing comment. Paths, prefixes and names may not,\n\
+         because these could be part of the value: such a line is rejected.\n\n\
          The `tenure` command also reads each setting from a variable: `gate.mode` is\n\
          `TENURE_GATE_MODE` ([details](command.md#settings)).\n\n\
          In Python, settings are keyword arguments, with `_` in place of `.`: `gate.mode`\n\

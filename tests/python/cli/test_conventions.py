@@ -131,7 +131,8 @@ def test_printed_lock_keys_are_distinct_and_can_be_pasted(member, listing):
     assert [row[heading.index("KEY") :].split("  ")[0] for row in rows] == printed
     assert len(set(printed)) == len(grants)
     for key in printed:
-        assert f"tenure: {key} is held" in tenure_command("lock", *at, "-n", key, "true").stderr
+        busy = tenure_command("lock", *at, "-n", "--escaped", key, "true")
+        assert f"tenure: {key} is held" in busy.stderr
     for grant in grants:
         grant.release()
 
@@ -144,7 +145,8 @@ def test_printed_job_names_can_be_pasted(member):
     rows = values(tenure_command("schedule", "jobs", *at, "--json").stdout)
     assert len({row["job"] for row in rows}) == len(NAMES)
     for row in rows:
-        again = tenure_command("once", *at, "-E", 9, "--tick", row["tick"], row["job"], "true")
+        job = ["--tick", row["tick"], "--escaped", row["job"]]
+        again = tenure_command("once", *at, "-E", 9, *job, "true")
         assert again.returncode == 9, again.stderr
 
 

@@ -104,5 +104,6 @@ def test_non_utf8_file_is_named_in_the_error(tmp_path):
     settings.write_bytes(b"node_id = " + NAME)
     for arguments in (["status", "--config"], ["acl", "set"]):
         result = command(*arguments, str(settings), "--connect", "127.0.0.1:1")
-        expected = f"tenure: cannot read {settings}: byte 13 is not UTF-8\n".encode()
+        cause = "line 1 is not UTF-8 text; save the file as UTF-8"
+        expected = f"tenure: cannot read {settings}: {cause}\n".encode()
         assert (result.returncode, result.stderr) == (64, expected)

@@ -377,7 +377,7 @@ def test_oversized_user_file_is_rejected(cluster, tmp_path):
     command = [*SERVE, f"--connect={cluster.addresses[0]}", "--users", users]
     rejected = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
     assert rejected.returncode != 0
-    assert f"cannot read {users}: the user file exceeds the limit of 1 MiB" in rejected.stderr
+    assert f"cannot read {users}: it exceeds the limit of 1 MiB" in rejected.stderr
 
 
 def test_one_user_cannot_take_all_connections(cluster, tmp_path):

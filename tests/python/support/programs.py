@@ -68,6 +68,9 @@ class Program:
             line = self._lines.get(timeout=seconds)
         except queue.Empty:
             raise AssertionError(f"no output for {seconds} s: {''.join(self._errors)}") from None
+        if line is None:
+            # The cause may still be unread. A child process can keep the pipe open, though.
+            self._readers[1].join(LIMIT / 10)
         assert line is not None, f"the program exited without another line: {''.join(self._errors)}"
         return line
 

@@ -1,7 +1,8 @@
 //! `tenure acl`: shows and changes the permissions and quotas of clients, and ends their sessions.
 
 use serde_json::{Value, json};
-use tenure::base::Status;
+use tenure::base::{Status, suggestions};
+use tenure::ledger::ACL_MAX;
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
@@ -66,12 +67,13 @@ fn show(context: &Context) -> Result<()> {
 }
 
 fn set(file: &InputFile, context: &Context) -> Result<()> {
-    let acl = file.read_text()?;
+    let acl = file.read_text(ACL_MAX)?;
     // An empty text removes the ACL. An empty file is usually the output of a failed shell
     // pipeline, so reject it.
     if acl.trim().is_empty() {
         return Err(Error::usage(format!(
-            "cannot replace the ACL: {file} is empty; to remove the ACL, run `tenure acl remove`"
+            "cannot replace the ACL: {file} is empty; to remove the ACL, run `{}`",
+            suggestions::command("tenure acl remove")
         )));
     }
     context.connect()?.set_acl(&acl)?;
@@ -82,7 +84,8 @@ fn end_sessions(client: &Name, context: &Context) -> Result<()> {
     let count = context.connect()?.end_sessions(client.to_str()?)?;
     if count == 0 {
         let message = format!(
-            "cannot end the sessions of {client}: it has none; see `tenure status --clients`"
+            "cannot end the sessions of {client}: it has none; see `{}`",
+            suggestions::command("tenure status --clients")
         );
         return Err(tenure::base::Error::new(Status::NotFound, message).into());
     }

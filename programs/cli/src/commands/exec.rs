@@ -7,6 +7,8 @@ use std::time::Duration;
 use std::{iter, thread};
 
 use serde_json::{Map, Value, json};
+use tenure::base::text::excerpt;
+use tenure::base::user_file::UserFile;
 use tenure::base::{Status, interrupt};
 use tenure::node::Node;
 use tenure::statements::{
@@ -23,6 +25,8 @@ use crate::{signals, time};
 
 /// How often to check which catalog hosts a slow statement is waiting for.
 const LAG_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest script in bytes. It is held in memory, to be parsed before any of it runs.
+const SCRIPT_MAX: usize = 16 << 20;
 /// The statements that consist of one word.
 const SINGLE_WORDS: [&str; 3] = ["BEGIN", "COMMIT", "ROLLBACK"];
 /// The columns whose values are free-form names. These values are escaped, like the names that
@@ -56,8 +60,7 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
                 if signals::check().is_err() {
                     notice("interrupted: the statement may still take effect; check SHOW CHANGES");
                 } else if script.len() > 1 {
-                    let first_line = text.lines().next().unwrap_or_default();
-                    notice(format_args!("stopped at this statement: {first_line:.100}"));
+                    notice(format_args!("stopped at this statement: {}", excerpt(text.trim())));
                 }
             })?;
             print(&result, &context.out)
@@ -71,7 +74,7 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
         };
     }
     let texts = if args.statements.is_empty() {
-        let script = || [InputFile::from(OsString::from("-")).read_text()];
+        let script = || [InputFile::from(OsString::from("-")).read_text(SCRIPT_MAX)];
         in_background(script)?.collect::<Result<_>>()?
     } else if args.statements.iter().any(|argument| argument.trim().is_empty()) {
         return Err(Error::usage("cannot execute an empty argument; expected a statement"));
@@ -119,12 +122,12 @@ fn join_unquoted(arguments: Vec<String>) -> Vec<String> {
 fn typed_scripts() -> Result<impl Iterator<Item = Result<String>>> {
     claim_stdin()?;
     notice("end each statement with a semicolon; press Ctrl-D to exit");
-    let mut lines = in_background(|| io::stdin().lines().map(|line| line.map_err(read_error)))?;
+    let mut lines = in_background(|| iter::from_fn(|| typed_line().transpose()))?;
     Ok(iter::from_fn(move || {
         let mut script = String::new();
         while !is_terminated(&script) {
             match lines.next() {
-                Some(Ok(line)) => script += &(line + "\n"),
+                Some(Ok(line)) => script += &line,
                 None => return (!script.is_empty()).then_some(Ok(script)),
                 failure => return failure,
             }
@@ -133,22 +136,24 @@ fn typed_scripts() -> Result<impl Iterator<Item = Result<String>>> {
     }))
 }
 
+/// Returns `None` at the end of the input.
+fn typed_line() -> Result<Option<String>> {
+    let line = UserFile::read_line(io::stdin().lock(), "standard input")?.text()?;
+    Ok(Some(line).filter(|line| !line.is_empty()))
+}
+
 /// Reads standard input in another thread, because a signal cannot interrupt a read.
 fn in_background<I: IntoIterator<Item = Result<String>>>(
     read: impl FnOnce() -> I + Send + 'static,
 ) -> Result<impl Iterator<Item = Result<String>>> {
     let (sender, texts) = mpsc::sync_channel(0);
     let send = move || read().into_iter().all(|text| sender.send(text).is_ok());
-    thread::Builder::new().spawn(send).map_err(read_error)?;
+    thread::Builder::new().spawn(send).map_err(|error| Error::io("read standard input", &error))?;
     Ok(iter::from_fn(move || match interrupt::receive(&texts) {
         Ok(text) => Some(text),
         Err(error) if error.status() == Status::Closed => None,
         Err(_) => Some(Err(Error::Interrupted)),
     }))
-}
-
-fn read_error(error: io::Error) -> Error {
-    Error::io("read standard input", &error)
 }
 
 fn execute_reporting_lag(node: &Node, session: &Statements, text: &str) -> Result<StatementResult> {

@@ -15,7 +15,7 @@ use tenure::node::{
 use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, Finished, OnLoss, StopPolicy, Supervisor};
-use crate::name::Name;
+use crate::name::{Name, NameSyntax};
 use crate::{output, time};
 
 const DETAILS: &str = "\
@@ -86,14 +86,17 @@ pub struct Args {
     /// Report waiting for the lock, and print its token
     #[arg(short, long)]
     verbose: bool,
+    #[command(flatten)]
+    syntax: NameSyntax,
     /// Lock key
-    key: Name,
+    key: OsString,
     /// The program and its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     program: Vec<OsString>,
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
+    let key = args.syntax.parse(&args.key)?;
     let program = job::command(&args.program)?;
     let (ttl, policy) = timing(args)?;
     let mut settings = context.client_settings().map_err(Error::never_busy)?;
@@ -108,8 +111,8 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let options = lock_options(args, ttl, default_metadata);
     job::supervise(policy, |supervisor| {
         let client = Client::open(&settings).map_err(Error::never_busy)?;
-        let grant = acquire(&client.session(), &options, args).map_err(Error::never_busy)?;
-        run_locked(supervisor, program, grant, &args.key)
+        let grant = acquire(&client.session(), &key, &options, args).map_err(Error::never_busy)?;
+        run_locked(supervisor, program, grant, &key)
     })
 }
 
@@ -149,12 +152,11 @@ fn lock_options(args: &Args, ttl: Duration, default_metadata: Vec<u8>) -> LockOp
     LockOptions { mode, ttl, renew, metadata, ..LockOptions::default() }
 }
 
-fn acquire(session: &Session, options: &LockOptions, args: &Args) -> Result<Grant> {
-    let key = &args.key;
+fn acquire(session: &Session, key: &Name, options: &LockOptions, args: &Args) -> Result<Grant> {
     let grant = if args.nonblock || args.timeout == Some(Duration::ZERO) {
         session.try_acquire(key.as_bytes(), options)?
     } else {
-        wait(session, options, args)?
+        wait(session, key, options, args)?
     };
     let grant = grant.ok_or_else(|| Error::Failed {
         code: "busy",
@@ -167,8 +169,12 @@ fn acquire(session: &Session, options: &LockOptions, args: &Args) -> Result<Gran
     Ok(grant)
 }
 
-fn wait(session: &Session, options: &LockOptions, args: &Args) -> Result<Option<Grant>> {
-    let key = &args.key;
+fn wait(
+    session: &Session,
+    key: &Name,
+    options: &LockOptions,
+    args: &Args,
+) -> Result<Option<Grant>> {
     if args.verbose {
         // Unlike `try_acquire`, a short wait does not take the request timeout in an outage.
         let holder = match session.acquire(key.as_bytes(), options, Some(Duration::from_millis(1)))

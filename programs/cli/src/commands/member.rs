@@ -235,7 +235,7 @@ mod tests {
                 reports_forbidden,
                 ..StatusView::default()
             };
-            let exit = report_problems(&view, &Output::new(false, Vec::new()));
+            let exit = report_problems(&view, &Output::new(false));
             assert_eq!(exit, expected, "{state:?}, forbidden: {reports_forbidden}");
         }
     }

@@ -20,7 +20,7 @@ use tenure::node::JobTick;
 use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, OnLoss, StopPolicy};
-use crate::name::Name;
+use crate::name::{Name, NameSyntax};
 use crate::zones::{self, StrayStart};
 use crate::{output, signals, time};
 
@@ -77,8 +77,10 @@ pub struct Args {
     /// Report whether this machine claimed the tick
     #[arg(short, long)]
     verbose: bool,
+    #[command(flatten)]
+    syntax: NameSyntax,
     /// Job name, the same on all machines
-    job: Name,
+    job: OsString,
     /// The program and its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     program: Vec<OsString>,
@@ -105,9 +107,10 @@ pub struct JobsArgs {
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
+    let job = &args.syntax.parse(&args.job)?;
     // Determine the tick before connecting. After a slow connection attempt, the following tick
     // might already be due.
-    let due = due_tick(args, Timestamp::now())?;
+    let due = due_tick(job, args, Timestamp::now())?;
     let mut program = job::command(&args.program)?;
     // Check before claiming the tick, so that a machine that lacks the program leaves the tick to
     // the other machines.
@@ -116,23 +119,22 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let policy =
         StopPolicy { on_loss: OnLoss::Term, grace: args.grace, kill_margin: Duration::ZERO };
     job::supervise(policy, |supervisor| {
-        let claimed = claim(args, &due, context)?;
+        let claimed = claim(job, args, &due, context)?;
         let tick = time::utc_time(due.ms);
         if let (None, Some(StrayStart { message, .. })) = (claimed, &due.stray) {
-            let job = &args.job;
             return Err(Error::usage(format!("cannot start {job}: {tick} has run, and {message}")));
         }
         if args.verbose {
             let host = claimed.map_or("another machine".to_owned(), |Token(token)| {
                 format!("this machine, token {token}")
             });
-            output::notice(format_args!("{}, {tick}: claimed by {host}", args.job));
+            output::notice(format_args!("{job}, {tick}: claimed by {host}"));
         }
         let Some(Token(token)) = claimed else { return Ok(Exit(args.conflict_exit_code)) };
-        program.env("TENURE_JOB", args.job.to_string());
+        program.env("TENURE_JOB", job.to_string());
         program.env("TENURE_TICK", &tick).env("TENURE_TOKEN", token.to_string());
-        supervisor.run(program, || Duration::MAX).map(|job| job.exit).inspect_err(|_| {
-            output::notice(format_args!("{}, {tick}: claimed, but not started", args.job));
+        supervisor.run(program, || Duration::MAX).map(|finished| finished.exit).inspect_err(|_| {
+            output::notice(format_args!("{job}, {tick}: claimed, but not started"));
         })
     })
 }
@@ -176,7 +178,7 @@ struct DueTick {
     stray: Option<StrayStart>,
 }
 
-fn due_tick(args: &Args, now: Timestamp) -> Result<DueTick> {
+fn due_tick(job: &Name, args: &Args, now: Timestamp) -> Result<DueTick> {
     let due = |calendar: &Calendar| {
         let tick = calendar.due(now.as_millisecond());
         tick.ok_or_else(|| {
@@ -203,7 +205,7 @@ fn due_tick(args: &Args, now: Timestamp) -> Result<DueTick> {
         .find(|stray| stray.has_other_rules || now.as_millisecond() - stray.at_ms < CRON_DELAY_MS);
     match stray {
         Some(StrayStart { has_other_rules: true, message, .. }) => {
-            Err(Error::usage(format!("cannot start {}: {message}", args.job)))
+            Err(Error::usage(format!("cannot start {job}: {message}")))
         }
         _ => Ok(DueTick { ms, local: args.zone.is_none().then(|| (calendar, zone.into())), stray }),
     }
@@ -211,7 +213,7 @@ fn due_tick(args: &Args, now: Timestamp) -> Result<DueTick> {
 
 /// Fails if the job has run since this machine's previous tick, at a time that is not a tick here.
 /// The same crontab line has that effect on machines in different time zones.
-fn check_zone(args: &Args, tick_ms: i64, local: &(Calendar, String), last: &JobTick) -> Result<()> {
+fn check_zone(job: &Name, tick_ms: i64, local: &(Calendar, String), last: &JobTick) -> Result<()> {
     let (calendar, zone) = local;
     if last.tick_ms >= tick_ms || calendar.next(last.tick_ms - 1) != Some(tick_ms) {
         return Ok(());
@@ -219,7 +221,7 @@ fn check_zone(args: &Args, tick_ms: i64, local: &(Calendar, String), last: &JobT
     Err(Error::usage(format!(
         "cannot start {}: {} ran it for {}, which is not a tick in this machine's time zone ({}); \
          if the zones differ or the schedule has changed, pass the same --zone on every machine",
-        args.job,
+        job,
         last.node,
         time::utc_time(last.tick_ms),
         zone
@@ -244,7 +246,7 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
 }
 
 /// Claims the tick. Returns the fencing token, or `None` if another machine has claimed the tick.
-fn claim(args: &Args, due: &DueTick, context: &Context) -> Result<Option<Token>> {
+fn claim(job: &Name, args: &Args, due: &DueTick, context: &Context) -> Result<Option<Token>> {
     let tick_ms = due.ms;
     let mut settings = context.client_settings()?;
     match args.timeout {
@@ -253,25 +255,25 @@ fn claim(args: &Args, due: &DueTick, context: &Context) -> Result<Option<Token>>
     }
     let client = Client::open(&settings)?;
     let failed = |error: tenure::base::Error| {
-        let (job, tick, cause) = (&args.job, time::utc_time(tick_ms), error.message());
+        let (tick, cause) = (time::utc_time(tick_ms), error.message());
         let message = format!("cannot start {job} for tick {tick}: {cause}");
         Error::from(tenure::base::Error::new(error.status(), message))
     };
     if let Some(local) = &due.local {
-        let claims = match client.job_ticks(args.job.as_bytes(), 1) {
+        let claims = match client.job_ticks(job.as_bytes(), 1) {
             // A client may be allowed to claim a job, but not to list the jobs.
             Err(error) if error.status() == Status::Forbidden => Vec::new(),
             result => result.map_err(failed)?,
         };
-        if let Some(last) = claims.iter().find(|last| last.job.as_bytes() == args.job.as_bytes()) {
-            check_zone(args, tick_ms, local, last)?;
+        if let Some(last) = claims.iter().find(|last| last.job.as_bytes() == job.as_bytes()) {
+            check_zone(job, tick_ms, local, last)?;
         }
     }
-    match client.once(args.job.as_bytes(), tick_ms) {
+    match client.once(job.as_bytes(), tick_ms) {
         Ok(token) => Ok(Some(token)),
         Err(error) if error.status() == Status::Exists => Ok(None),
         Err(error) if error.status() == Status::Unavailable || signals::check().is_err() => {
-            let (job, tick) = (&args.job, time::utc_time(tick_ms));
+            let tick = time::utc_time(tick_ms);
             output::notice(format_args!("{job}, {tick}: not started, but may count as claimed"));
             Err(failed(error))
         }

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tenure::base::escape::escape;
+use tenure::base::suggestions;
 use tenure::node::Node;
 use tenure::status::alerts::AlertLevel;
 use tenure::status::view::{GateRow, StatusView};
@@ -204,7 +205,8 @@ fn print_groups(view: &StatusView, out: &Output) -> Result<()> {
     }
     let total = view.counts.groups.map_or(view.known_groups().count(), |total| total as usize);
     if total > listed.len() {
-        out.text(format_args!("and {} more; see `tenure group status`", total - listed.len()))?;
+        let command = suggestions::command("tenure group status");
+        out.text(format_args!("and {} more; see `{command}`", total - listed.len()))?;
     }
     Ok(())
 }
@@ -219,7 +221,7 @@ fn print_alerts(view: &StatusView, out: &Output) -> Result<()> {
                 out.text(format_args!("  also: {}", effect.title))?;
             }
             if let Some(fix) = &alert.fix {
-                out.text(format_args!("  {}", out.suggested(fix)))?;
+                out.text(format_args!("  {}", suggestions::command(fix)))?;
             }
         }
         if let Some((_, first)) = omitted.first() {

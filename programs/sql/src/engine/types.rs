@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use pgwire::api::Type;
 use regex_lite::Regex;
 use rusqlite::types::Value;
+use tenure::base::text::excerpt;
 use tenure::statements::{ColumnType, SqlValue};
 
 use super::catalog;
@@ -68,7 +69,9 @@ pub fn is_string(ty: &Type) -> bool {
 /// Parses a literal or a text parameter. Accepts a subset of what PostgreSQL accepts.
 pub fn input(text: &str, ty: &Type) -> Result<Value> {
     if let Some(range) = integer_range(ty) {
-        let invalid = |code| SqlError::new(code, format!("cannot convert {text:?} to {ty}"));
+        let invalid = |code| {
+            SqlError::new(code, format!("cannot convert {text:?} to {ty}", text = excerpt(text)))
+        };
         let number: i128 = text.trim_ascii().parse().map_err(|_| invalid("22P02"))?;
         let number = i64::try_from(number).ok().filter(|number| range.contains(number));
         return number.map(Value::from).ok_or_else(|| invalid("22003"));
@@ -100,7 +103,7 @@ pub fn input(text: &str, ty: &Type) -> Result<Value> {
         }
         _ => None,
     };
-    value.map_or_else(|| unsupported(format!("the {ty} value {text:?}")), Ok)
+    value.map_or_else(|| unsupported(format!("the {ty} value {text:?}", text = excerpt(text))), Ok)
 }
 
 fn timestamp(text: &str) -> Option<Timestamp> {

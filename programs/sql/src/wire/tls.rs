@@ -9,8 +9,9 @@ use pgwire::tokio::TlsAcceptor;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tenure::base::permissions::{self, Protection};
+use tenure::base::permissions::Protection;
 use tenure::base::sync::lock;
+use tenure::base::user_file::UserFile;
 use tenure::node::{CertificateUsage, ChainExpiry, check_external_chain, parse_private_key};
 
 /// ALPN protocol name.
@@ -89,7 +90,8 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let load_error =
         |path: &PathBuf, e: &dyn std::fmt::Display| format!("cannot load {}: {e}", path.display());
     let read = |path: &PathBuf, protection| {
-        permissions::read(path, protection).map_err(|error| error.message().to_owned())
+        let text = UserFile::open(path, protection).and_then(|file| file.lossy_text());
+        text.map(String::into_bytes).map_err(|error| error.message().to_owned())
     };
     let pem = read(certificate, Protection::Integrity)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();

@@ -4,18 +4,16 @@
 //! password hash, which SCRAM calls the *verifier*.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use pgwire::api::auth::sasl::scram::{SCRAM_ITERATIONS, ScramSecret, gen_salted_password};
 use ring::{digest, hmac};
-use tenure::base::permissions::{self, Protection};
+use tenure::base::permissions::Protection;
+use tenure::base::user_file::UserFile;
 use tenure::statements::UserClass;
 
-/// Maximum size of the user file.
-const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Default salt length.
 const SALT_BYTES: usize = 16;
 
@@ -108,22 +106,9 @@ impl Users {
 
     fn read(&self) -> Result<BTreeMap<String, (UserClass, Verifier)>, String> {
         let path = self.path.display();
-        let read_error = |error: std::io::Error| format!("cannot read {path}: {error}");
-        let file = permissions::open(&self.path, Protection::Secret)
+        let text = UserFile::open(&self.path, Protection::Secret)
+            .and_then(|file| file.text())
             .map_err(|error| error.message().to_owned())?;
-        // Read one extra byte to detect an oversized file. Decode only after the size check,
-        // because the read may stop inside a UTF-8 sequence.
-        let mut bytes = Vec::new();
-        file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(read_error)?;
-        if bytes.len() as u64 > MAX_FILE_BYTES {
-            return Err(format!(
-                "cannot read {path}: the user file exceeds the limit of {} MiB; remove unused \
-                 entries",
-                MAX_FILE_BYTES >> 20
-            ));
-        }
-        let text =
-            String::from_utf8(bytes).map_err(|error| format!("cannot read {path}: {error}"))?;
         let mut users = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::base::tagged::{self, Decode, Encode};
+use crate::base::text::excerpt;
 use crate::base::{Error, LedgerTime, SessionId, Token};
 use crate::ledger::replication::{
     GroupSettings, GroupSpec, HostSpec, LogPosition, PromiseUse, ReplicaFailure, ReplicaPosition,
@@ -144,7 +145,7 @@ impl std::str::FromStr for Persistence {
         Persistence::ALL.iter().copied().find(|value| value.as_str() == text).ok_or_else(|| {
             Error::invalid(
                 "persistence",
-                format_args!("{text:?} is not one of fsync, buffered, none"),
+                format_args!("{text:?} is not one of fsync, buffered, none", text = excerpt(text)),
             )
         })
     }

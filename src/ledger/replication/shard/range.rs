@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::base::tagged::{Decode, Encode};
+use crate::base::text::excerpt;
 use crate::base::{Error, Result};
 
 /// An inclusive range of shards.
@@ -57,7 +58,9 @@ pub fn format_ranges(ranges: &[ShardRange]) -> String {
 /// [`crate::base::Status::InvalidArgument`] if a range is malformed, or if there is none.
 pub fn parse_ranges(text: &str) -> Result<Vec<ShardRange>> {
     let number = |part: &str| -> Result<u32> {
-        let invalid = |_| Error::invalid("shards", format_args!("{part:?} is not a number"));
+        let invalid = |_| {
+            Error::invalid("shards", format_args!("{part:?} is not a number", part = excerpt(part)))
+        };
         part.trim().parse().map_err(invalid)
     };
     let mut ranges = Vec::new();
@@ -65,7 +68,10 @@ pub fn parse_ranges(text: &str) -> Result<Vec<ShardRange>> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let range = ShardRange { first: number(first)?, last: number(last)? };
         if range.first > range.last {
-            return Err(Error::invalid("shards", format_args!("range {part:?} is reversed")));
+            return Err(Error::invalid(
+                "shards",
+                format_args!("range {part:?} is reversed", part = excerpt(part)),
+            ));
         }
         ranges.push(range);
     }
@@ -102,7 +108,10 @@ impl std::str::FromStr for ShardOwner {
 
     fn from_str(text: &str) -> Result<ShardOwner> {
         let Some((group, shards)) = text.split_once('=') else {
-            let cause = format_args!("{text:?} is not GROUP=SHARDS, such as g1=0-8191");
+            let cause = format_args!(
+                "{text:?} is not GROUP=SHARDS, such as g1=0-8191",
+                text = excerpt(text)
+            );
             return Err(Error::invalid("owners", cause));
         };
         Ok(ShardOwner { group: group.to_owned(), ranges: parse_ranges(shards)? })

@@ -14,6 +14,7 @@ use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 use super::{MINUTES_PER_DAY, REFERENCE_S, dialect};
+use crate::base::text::excerpt;
 use crate::base::{Error, Result};
 use crate::ledger::schedules::{FoldPolicy, GapPolicy};
 
@@ -67,8 +68,12 @@ impl ZonedCron {
         gap: GapPolicy,
         fold: FoldPolicy,
     ) -> Result<ZonedCron> {
-        let invalid =
-            |cause: String| Error::invalid("cron", format_args!("{expression:?}: {cause}"));
+        let invalid = |cause: String| {
+            Error::invalid(
+                "cron",
+                format_args!("{expression:?}: {cause}", expression = excerpt(expression)),
+            )
+        };
         let canonical = dialect::canonicalize(expression).map_err(invalid)?;
         let parser =
             CronParser::builder().seconds(Seconds::Required).year(Year::Disallowed).build();

@@ -5,6 +5,8 @@
 //! expression strictly and rewrites it to a canonical form, which has six fields and no names.
 //! Only that form reaches `croner`.
 
+use crate::base::text::excerpt;
+
 /// The result of parsing. An error states the cause and, if there is one, the remedy.
 type CronResult<T> = Result<T, String>;
 
@@ -167,9 +169,10 @@ impl Field {
     fn step(self, text: &str) -> CronResult<u32> {
         let (size, Field { name, units, .. }) = (self.max - self.min + 1, self);
         match number(text) {
-            None | Some(0) => {
-                Err(format!("the step {text:?} in the {name} field is not a positive number"))
-            }
+            None | Some(0) => Err(format!(
+                "the step {text:?} in the {name} field is not a positive number",
+                text = excerpt(text)
+            )),
             Some(step) if step > size => Err(format!(
                 "the step {step} exceeds the range of {size} {units}; use every_ms instead"
             )),
@@ -228,7 +231,10 @@ impl Field {
                 [first, .., last] => format!(" or {first} to {last}"),
                 _ => String::new(),
             };
-            format!("{text:?} is not valid in the {name} field; expected {min} to {max}{names}")
+            format!(
+                "{text:?} is not valid in the {name} field; expected {min} to {max}{names}",
+                text = excerpt(text)
+            )
         })
     }
 }

@@ -19,6 +19,7 @@ mod windows;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use crate::base::text::excerpt;
 use crate::base::{Error, Result, process};
 use crate::ledger::schedules::{Schedule, Throttle, WindowStatus};
 
@@ -75,8 +76,9 @@ pub fn zone(name: &str) -> Result<TimeZone> {
     }
     // Ignore the system's time zone database, whose version may differ between nodes. Parsing the
     // bundled data needs a large stack.
-    process::with_enough_stack(|| jiff::tz::TimeZoneDatabase::bundled().get(name))?
-        .map_err(|_| Error::invalid("zone", format_args!("unknown time zone {name:?}")))
+    process::with_enough_stack(|| jiff::tz::TimeZoneDatabase::bundled().get(name))?.map_err(|_| {
+        Error::invalid("zone", format_args!("unknown time zone {name:?}", name = excerpt(name)))
+    })
 }
 
 /// Returns the local minutes of the week on which the ticks of a fixed interval can fall.

@@ -1,6 +1,6 @@
 //! Errors for commands that the ledger rejects.
 
-use crate::base::suggestions::did_you_mean;
+use crate::base::suggestions::{self, did_you_mean};
 use crate::base::{Error, NodeId, Status};
 use crate::ledger::missing_serve;
 use crate::ledger::replication::{
@@ -316,8 +316,9 @@ pub(crate) fn rejection_error(
             invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
         }
         ReplicationRejection::NoNode => Error::not_found("node", format_args!(
-            "{} is not registered as a server; start it, and see `tenure server list`",
-            command.map_or_else(String::new, |command| missing_nodes(command, table))
+            "{} is not registered as a server; start it, and see `{}`",
+            command.map_or_else(String::new, |command| missing_nodes(command, table)),
+            suggestions::command("tenure server list")
         )),
         ReplicationRejection::NotActive => error(
             Status::Unsafe,
@@ -529,9 +530,11 @@ pub(crate) fn rejection_error(
         ),
         ReplicationRejection::Frozen => error(
             Status::Unsafe,
-            "the replication table is frozen after a cluster recovery; compare it with the data on \
-             the servers, then run `tenure group confirm`"
-                .to_owned(),
+            format!(
+                "the replication table is frozen after a cluster recovery; compare it with the \
+                 data on the servers, then run `{}`",
+                suggestions::command("tenure group confirm")
+            ),
         ),
         ReplicationRejection::NotFrozen => {
             error(Status::Misuse, "the replication table is not frozen".to_owned())

@@ -13,6 +13,7 @@ use rcgen::{
 };
 use serde::Serialize;
 use tempfile::NamedTempFile;
+use tenure::base::user_file::UserFile;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
@@ -95,8 +96,7 @@ impl CertificateAuthority {
     /// function selects the certificate that matches the private key.
     pub fn read(files: &Files) -> Result<CertificateAuthority> {
         let (key_path, path) = (files.key.display(), files.certificate.display());
-        let key = fs::read_to_string(&files.key)
-            .map_err(|error| Error::io(format_args!("read {key_path}"), &error))?;
+        let key = read_pem(&files.key)?;
         let key = KeyPair::from_pem(&key).map_err(|error| {
             let cause = format_args!("{error}; expected an unencrypted PKCS #8 key");
             invalid(format_args!("read {key_path}"), cause)
@@ -172,10 +172,14 @@ impl Summary {
     }
 }
 
+fn read_pem(path: &Path) -> Result<String> {
+    Ok(UserFile::open_unprotected(path)?.lossy_text()?)
+}
+
 fn read_certificates(path: &Path) -> Result<Vec<Pem>> {
     let action = format!("read {}", path.display());
-    let bytes = fs::read(path).map_err(|error| Error::io(&action, &error))?;
-    let blocks: Result<Vec<Pem>, _> = Pem::iter_from_buffer(&bytes).collect();
+    let text = read_pem(path)?;
+    let blocks: Result<Vec<Pem>, _> = Pem::iter_from_buffer(text.as_bytes()).collect();
     let mut blocks = blocks.map_err(|error| invalid(&action, error))?;
     blocks.retain(|block| block.label == "CERTIFICATE");
     Ok(blocks)

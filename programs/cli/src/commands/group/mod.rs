@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tenure::base::Status;
+use tenure::base::suggestions;
 use tenure::replication::{GroupConfig, GroupSpec, GroupStatus, Groups, Servers};
 
 use self::settings::SettingOptions;
@@ -293,7 +294,8 @@ fn create(args: &Create, groups: &Groups, servers: &Servers, out: &Output) -> Re
     let status = groups.status(group.as_str())?;
     let mode = status.settings.mode.as_str();
     let word = Name::new(group.as_str()).shell_word();
-    let hint = format!("`tenure group status {word}` shows the election of its primary");
+    let command = suggestions::command(&format!("tenure group status {word}"));
+    let hint = format!("`{command}` shows the election of its primary");
     out.value(
         &escaped_json(&status)?,
         format_args!("created group {group} in {mode} mode; {hint}"),
@@ -325,7 +327,10 @@ fn print_primary(group: &str, groups: &Groups, out: &Output) -> Result<Exit> {
     let (group, primary) = (Name::new(group), primary.map(Name::new));
     let text = match primary.as_ref().zip(epoch) {
         Some((primary, epoch)) => format!("{primary} is the primary of {group}, epoch {epoch}"),
-        None => format!("group {group} has lost its new primary; see `tenure group status`"),
+        None => {
+            let command = suggestions::command("tenure group status");
+            format!("group {group} has lost its new primary; see `{command}`")
+        }
     };
     out.value(&json!({ "group": group, "primary": primary, "epoch": epoch }), text)?;
     Ok(Exit::success_if(primary.is_some()))

@@ -1,6 +1,7 @@
 //! `tenure group status`, and the descriptions of groups that other commands share.
 
 use serde_json::{Value, json};
+use tenure::base::suggestions;
 use tenure::replication::{
     DEFAULT_PRIORITY, ExitDetection, FailsafeState, GroupStatus, ReplicaData, ReplicaStatus,
     ReplicationMode,
@@ -61,10 +62,11 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     }
     if !group.recent.failovers.is_empty() {
         let ages = Vec::from_iter(group.recent.failovers.iter().copied().map(format_duration));
+        let word = Name::new(&group.name).shell_word();
         out.text(format_args!(
-            "latest failovers: {} ago; `tenure group history {}` gives the reasons",
+            "latest failovers: {} ago; `{}` gives the reasons",
             ages.join(", "),
-            Name::new(&group.name).shell_word()
+            suggestions::command(&format!("tenure group history {word}"))
         ))?;
     }
     if let Some(loss) = &group.last_loss {

@@ -14,6 +14,7 @@ use std::{env, io};
 use rustix::fs::{Access, access};
 use serde_json::json;
 use tenure::Node;
+use tenure::base::suggestions;
 use tenure::base::{self, Status};
 use tenure::orchestrator::OrchestratorOptions;
 use tenure::replication::{GroupStatus, NodeState, ServerStatus};
@@ -52,7 +53,8 @@ impl Roll {
             let name = Name::new(node.as_str());
             let problems = degraded(&groups_of(&node, client)?).join("; ");
             if !problems.is_empty() {
-                let message = format!("cannot roll {name}: {problems}; see `tenure group status`");
+                let command = suggestions::command("tenure group status");
+                let message = format!("cannot roll {name}: {problems}; see `{command}`");
                 return Err(base::Error::new(Status::Unsafe, message).into());
             }
             // A missing permission must show before the node is evacuated.
@@ -181,10 +183,9 @@ fn check_in_service(node: &str, known: &[ServerStatus]) -> Result<()> {
     match known.iter().find(|known| known.name == node).map(|known| known.state) {
         Some(NodeState::Active) => Ok(()),
         Some(state) => Err(Error::usage(format!(
-            "cannot roll {name}: it is {}; run `tenure server restore {}`, or exclude it with \
-             --nodes",
+            "cannot roll {name}: it is {}; run `{}`, or exclude it with --nodes",
             state.as_str(),
-            name.shell_word(),
+            restore_command(&name),
         ))),
         None => {
             let hint = name.did_you_mean(known.iter().map(|known| &known.name));
@@ -193,11 +194,14 @@ fn check_in_service(node: &str, known: &[ServerStatus]) -> Result<()> {
     }
 }
 
+fn restore_command(node: &Name) -> String {
+    suggestions::command(&format!("tenure server restore {}", node.shell_word()))
+}
+
 /// Extends an error message with a note that the node is still evacuated, and with the command that
 /// restores the node.
 fn left_evacuated(node: &Name, error: &Error, out: &Output) -> Error {
-    let word = node.shell_word();
-    let hint = format!("{node} remains evacuated: fix it, then run `tenure server restore {word}`");
+    let hint = format!("{node} remains evacuated: fix it, then run `{}`", restore_command(node));
     if signals::check().is_err() {
         // After a signal, the process exits without printing the returned error, so print the hint
         // here.

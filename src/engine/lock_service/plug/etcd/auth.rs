@@ -16,8 +16,9 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::client::CONNECT_TIMEOUT;
 use super::rpc::{self, AuthenticateRequest, UnaryRequest, WatchStreamResponse};
-use crate::base::permissions::{self, Protection};
+use crate::base::permissions::Protection;
 use crate::base::sync::lock;
+use crate::base::user_file::UserFile;
 use crate::base::{self, Config, Error, task};
 
 /// How long a request waits for another request's authentication before it starts its own. A
@@ -79,13 +80,12 @@ impl Login {
     }
 
     fn read_password(&self) -> base::Result<String> {
-        let bytes = permissions::read(&self.password_file, Protection::Secret)?;
-        match str::from_utf8(&bytes).map(|text| text.trim_end_matches(['\r', '\n'])) {
-            Ok("") | Err(_) => {
-                Err(Error::invalid("etcd_password_file", "must contain a password in UTF-8"))
-            }
-            Ok(password) => Ok(password.to_owned()),
-        }
+        let secret = UserFile::open(&self.password_file, Protection::Secret)?.secret();
+        // UTF-16 has NUL bytes.
+        let is_password = |text: &String| !text.is_empty() && !text.contains('\0');
+        let password = String::from_utf8(secret).ok().filter(is_password);
+        password
+            .ok_or_else(|| Error::invalid("etcd_password_file", "must contain a password in UTF-8"))
     }
 
     async fn authenticate(self: Arc<Login>, channel: Channel) -> Result<AuthToken, Status> {

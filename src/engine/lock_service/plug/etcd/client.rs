@@ -23,8 +23,10 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::auth::{Login, MemberChannel};
 use super::rpc::{RangeRequest, UnaryRequest};
-use crate::base::permissions::{self, Protection};
+use crate::base::permissions::Protection;
 use crate::base::sync::lock;
+use crate::base::text::excerpt;
+use crate::base::user_file::UserFile;
 use crate::base::{Config, Error, Result, Status};
 use crate::net::{CertificateUsage, check_external_chain};
 
@@ -226,11 +228,14 @@ pub(super) fn endpoints(config: &Config, files: &TlsContents) -> Result<Vec<Endp
 }
 
 fn endpoint(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Endpoint> {
-    let invalid = |cause: &str| Error::invalid("etcd", format_args!("{address:?} {cause}"));
+    let invalid =
+        |cause: &str| Error::invalid("etcd", format_args!("{:?} {cause}", excerpt(address)));
+    // Neither a scheme nor a host name has a letter case.
+    let address = address.to_ascii_lowercase();
     let url = match (address.split_once("://"), tls) {
         (None, None) => format!("http://{address}"),
         (None, Some(_)) => format!("https://{address}"),
-        (Some(("http", _)), None) | (Some(("https", _)), Some(_)) => address.to_owned(),
+        (Some(("http", _)), None) | (Some(("https", _)), Some(_)) => address.clone(),
         (Some(("http", _)), Some(_)) => {
             return Err(invalid("is not encrypted, but tls_ca is set; use https://"));
         }
@@ -267,9 +272,13 @@ impl TlsContents {
     pub(super) fn read(config: &Config) -> Result<TlsContents> {
         let read = |name: &str, protection| match config.get(name)? {
             "" => Ok(None),
-            path => permissions::read(Path::new(path), protection).map(Some).map_err(|e| {
-                Error::new(e.status(), format!("{name}: {}", e.message())).with_errno(e.os_errno())
-            }),
+            path => UserFile::open(Path::new(path), protection)
+                .and_then(|file| file.lossy_text())
+                .map(|pem| Some(pem.into_bytes()))
+                .map_err(|e| {
+                    Error::new(e.status(), format!("{name}: {}", e.message()))
+                        .with_errno(e.os_errno())
+                }),
         };
         Ok(TlsContents {
             certificate: read("tls_cert", Protection::Integrity)?,
