@@ -21,6 +21,9 @@ const RETIRED: u32 = u32::MAX;
 /// indices before it takes an unused index. This reuse keeps the table from growing as threads exit
 /// and start. If no unused index is left, the thread checks all assigned indices.
 const PROBES: usize = 4;
+/// Each check is a system call. After a search of all indices has failed, the next such search is
+/// therefore made only when this many threads have been assigned to stripes.
+const OVERFLOWS_PER_SEARCH: usize = SLOTS / PROBES;
 
 struct ThreadTable {
     /// Process that populated the table. A mismatch indicates a fork.
@@ -116,7 +119,9 @@ impl ThreadTable {
                 return at as u32 + 1;
             }
         }
-        let probes = if assigned == SLOTS { SLOTS } else { PROBES.min(assigned) };
+        let searches_all =
+            assigned == SLOTS && self.overflow.load(Relaxed).is_multiple_of(OVERFLOWS_PER_SEARCH);
+        let probes = if searches_all { SLOTS } else { PROBES.min(assigned) };
         for _ in 0..probes {
             let at = self.cursor.fetch_add(1, Relaxed) % assigned;
             let seen = self.owners[at].load(Acquire);
@@ -166,9 +171,24 @@ mod tests {
         for tid in 1..=SLOTS as u32 {
             assert_eq!(t.claim(tid, |_| false), tid);
         }
-        let overflow = t.claim(5_000, |_| false) as usize;
+        assert_eq!(t.claim(5_000, |owner| owner == 77), 77);
+        let overflow = t.claim(5_001, |_| false) as usize;
         assert!(overflow > SLOTS && overflow <= SLOTS + STRIPES);
-        assert_eq!(t.claim(5_001, |owner| owner == 77), 77);
+        let mut later = (6_000..).take(OVERFLOWS_PER_SEARCH);
+        assert!(later.any(|tid| t.claim(tid, |owner| owner == 78) == 78));
+    }
+
+    #[test]
+    fn threads_beyond_the_table_make_few_system_calls() {
+        const THREADS: usize = 4 * SLOTS;
+        let (t, calls) = (ThreadTable::new(), Local::new(0));
+        for tid in 1..=THREADS as u32 {
+            t.claim(tid, |_| {
+                calls.set(calls.get() + 1);
+                false
+            });
+        }
+        assert!(calls.get() <= 2 * PROBES * THREADS, "{} calls", calls.get());
     }
 
     #[test]
