@@ -19,22 +19,24 @@ use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::{Moment, work};
 use crate::gate::DenialReason;
 
-/// Maximum sleep between rounds. This also bounds the delay caused by a missed wakeup.
-const SLEEP_MAX_NS: u64 = 500_000_000;
+/// Maximum sleep between rounds. This also bounds the delay in reporting a grant that is at risk or
+/// has expired.
+pub(super) const SLEEP_MAX_NS: u64 = 500_000_000;
 
 /// Poll interval while a closed gate still has in-flight writes.
 const IN_FLIGHT_POLL_INTERVAL_NS: u64 = 5_000_000;
 
 /// The interval between sweeps (rounds that visit all sessions), in ms, is the number of sessions
-/// divided by this constant. The interval is capped at [`SLEEP_MAX_NS`].
+/// divided by this constant. Sweeps thus take the same share of a CPU at any number of sessions.
 const SESSIONS_PER_SWEEP_MS: usize = 20;
 
 /// Decides which sessions a round visits.
 ///
-/// A node with many sessions runs many rounds per second, so a round visits only the sessions whose
-/// renewal is due. Grants have no timers of their own, because acquiring a lock must stay cheap. To
-/// find expired grants, some rounds are *sweeps*, which visit all sessions. With few sessions,
-/// every round is a sweep.
+/// A node with many sessions runs many rounds per second, so a round visits only the sessions that
+/// are due. Grants have no timers of their own, because acquiring a lock must stay cheap. Instead,
+/// a session is due every [`SLEEP_MAX_NS`] while one of its grants may be at risk. Some rounds are
+/// *sweeps*, which visit all sessions for the work that is not urgent, such as audits. With few
+/// sessions, every round is a sweep.
 #[derive(Default)]
 pub(super) struct SessionTimers {
     /// Due time (BOOTTIME ns) and serial number of each session.
@@ -82,7 +84,7 @@ fn maintain_sessions(core: &NodeCore, now: Moment) -> u64 {
     let sessions = if now_ns >= timers.next_sweep_ns {
         let all = core.session_list();
         let interval_ns = (all.len() / SESSIONS_PER_SWEEP_MS) as u64 * NS_PER_MS;
-        timers.next_sweep_ns = now_ns + interval_ns.min(SLEEP_MAX_NS);
+        timers.next_sweep_ns = now_ns + interval_ns;
         timers.due.clear();
         all
     } else {
@@ -173,24 +175,40 @@ pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
 mod tests {
     use super::*;
     use crate::base::{Config, SeededRng, VirtualClock};
-    use crate::node::{Env, Node};
+    use crate::node::{Env, LockOptions, Node, Renew, Session};
 
-    #[test]
-    fn idle_sessions_are_not_visited_in_every_round() {
-        const SESSIONS: u64 = 10_000;
+    /// Enough for 1.5 s between sweeps.
+    const SESSIONS: u64 = 30_000;
+
+    /// Returns a node that has just swept its sessions.
+    fn node_with_sessions() -> (VirtualClock, Node, Vec<Session>) {
         let clock = VirtualClock::new(1_000_000_000_000);
         let rng = Box::new(SeededRng::new(7));
         let env = Env { clock: Arc::new(clock.clone()), rng, manual: true };
         let node = Node::open_with(&Config::new(), env).unwrap();
         let open = |n| node.open_session(&format!("s{n}"), Duration::from_secs(60)).unwrap();
-        let _sessions: Vec<_> = (0..SESSIONS).map(open).collect();
+        let sessions = (0..SESSIONS).map(open).collect();
         node.step();
-        let ((), visits) = work::measure(|| {
-            for _ in 0..1_000 {
-                clock.advance(NS_PER_MS);
-                node.step();
-            }
-        });
-        assert!((SESSIONS..5 * SESSIONS).contains(&visits), "{visits} visits in 1,000 rounds");
+        (clock, node, sessions)
+    }
+
+    #[test]
+    fn idle_sessions_are_visited_at_a_fixed_rate_and_endangered_grants_on_time() {
+        let (clock, node, sessions) = node_with_sessions();
+        let step = |ms: u64| {
+            clock.advance(ms * NS_PER_MS);
+            node.step();
+        };
+        let ((), visits) = work::measure(|| (0..1_500).for_each(|_| step(1)));
+        assert!((SESSIONS..2 * SESSIONS).contains(&visits), "{visits} visits in 1,500 rounds");
+
+        // The holder's view ends at 980 ms, before the ledger's and before the next sweep.
+        let ttl = Duration::from_secs(1);
+        let options = LockOptions { ttl, renew: Renew::Manual, ..LockOptions::default() };
+        let _grant = sessions[0].try_acquire(b"k", &options).unwrap().unwrap();
+        step(490);
+        assert_eq!(sessions[0].state.grants.list().len(), 1);
+        step(500);
+        assert_eq!(sessions[0].state.grants.list(), []);
     }
 }

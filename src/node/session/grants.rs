@@ -195,6 +195,10 @@ pub(in crate::node) struct Grants {
     /// after the last grant is gone. It is set with the grant's stripe locked, and cleared with all
     /// stripes locked.
     has_grants: AtomicBool,
+    /// The same for the grants that are renewed manually. It implies `has_grants`.
+    has_manual_grants: AtomicBool,
+    /// Called with a stripe locked, when `has_manual_grants` becomes true.
+    pub(super) on_manual_grant: Option<Box<dyn Fn() + Send + Sync>>,
     /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Removing a grant
     /// does not raise the value, which is reset only when no grant is left. Same locking rules as
     /// `has_grants`.
@@ -213,6 +217,8 @@ impl Grants {
             renewed: Mutex::default(),
             last_renewal: Default::default(),
             has_grants: AtomicBool::new(false),
+            has_manual_grants: AtomicBool::new(false),
+            on_manual_grant: None,
             min_ttl_ns: AtomicU64::new(0),
             session_ttl_ns,
             owners: Arc::default(),
@@ -230,11 +236,11 @@ impl Grants {
         (self.stripes.iter().map(|p| lock(&p.0)).collect(), lock(&self.renewed))
     }
 
-    /// Clears `has_grants` and `min_ttl_ns` if there are no grants. The caller has locked all
-    /// stripes.
+    /// Clears the flags and `min_ttl_ns` if there are no grants. The caller has locked all stripes.
     fn reset_if_empty(&self, stripes: &[MutexGuard<'_, GrantTable>]) {
         if stripes.iter().all(|p| p.grants.is_empty()) {
             self.has_grants.store(false, SeqCst);
+            self.has_manual_grants.store(false, SeqCst);
             self.min_ttl_ns.store(0, SeqCst);
         }
     }
@@ -267,12 +273,15 @@ impl Grants {
             expired: false,
         };
         stripe.grants.entry(token).or_insert(grant);
-        if !self.has_grants.load(SeqCst) {
-            self.has_grants.store(true, SeqCst);
-        }
         if !auto_renewed {
+            if !self.has_manual_grants.load(SeqCst) {
+                self.record_first_manual_grant();
+            }
             // Manually renewed grants do not affect the session's renewal interval.
             return true;
+        }
+        if !self.has_grants.load(SeqCst) {
+            self.has_grants.store(true, SeqCst);
         }
         let mut shortest = self.min_ttl_ns.load(SeqCst);
         while shortest == 0 || ttl_ns < shortest {
@@ -282,6 +291,20 @@ impl Grants {
             }
         }
         true
+    }
+
+    #[cold]
+    fn record_first_manual_grant(&self) {
+        self.has_grants.store(true, SeqCst);
+        self.has_manual_grants.store(true, SeqCst);
+        if let Some(notify) = &self.on_manual_grant {
+            notify();
+        }
+    }
+
+    /// Returns false only if no grant is renewed manually.
+    pub(super) fn has_manual_grants(&self) -> bool {
+        self.has_manual_grants.load(SeqCst)
     }
 
     /// Removes a grant regardless of its reentrancy count. Returns false if it was not tracked.

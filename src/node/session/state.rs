@@ -18,7 +18,7 @@ use super::orphans::{GrantAudit, INHERITED_REQUEST};
 use super::overwrites::Overwrites;
 use super::waits::LockWaits;
 use super::window::{CampaignWindow, Requester};
-use crate::base::clock::NS_PER_MS;
+use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token, interrupt};
 use crate::engine::LedgerReader;
@@ -27,6 +27,7 @@ use crate::node::clocks::{ClockVerdict, LedgerClockCheck};
 use crate::node::context::NodeContext;
 use crate::node::convert::unexpected;
 use crate::node::event::{Event, LossReason};
+use crate::node::keeper::SLEEP_MAX_NS;
 use crate::node::wake::{Deadline, WakeSignal};
 
 /// Value of `period_start_ns` that makes a renewal due immediately, even just after boot, when
@@ -214,6 +215,10 @@ impl SessionState {
         } else {
             u64::from(ttl_ms) * NS_PER_MS
         };
+        let (mut grants, shared) = (Grants::new(session_ttl_ns), context.clone());
+        // The keeper's next round is soon enough, so it is not woken.
+        grants.on_manual_grant =
+            Some(Box::new(move || _ = lock(&shared.urgent_sessions).insert(serial)));
         SessionState {
             context: context.clone(),
             observer,
@@ -237,7 +242,7 @@ impl SessionState {
             unconfirmed: Mutex::default(),
             audit: Mutex::default(),
             overwrites: Mutex::default(),
-            grants: Grants::new(session_ttl_ns),
+            grants,
             clock_check: Mutex::default(),
             opened_signal: Default::default(),
             woken_on_open: Mutex::default(),
@@ -757,7 +762,21 @@ impl SessionState {
         }
         let next_wait = Session::new(self.clone()).advance_waits(now);
         let next_wait_ns = u64::try_from(next_wait.as_nanos()).unwrap_or(u64::MAX);
-        self.confirm_releases(now).min(self.renew_if_due(now)).min(next_wait_ns)
+        let next_ns = self.confirm_releases(now).min(self.renew_if_due(now)).min(next_wait_ns);
+        next_ns.min(self.quiet_ns(now).max(SLEEP_MAX_NS))
+    }
+
+    /// Returns a time for which no grant can be at risk and no watchdog can expire, in ns. Whatever
+    /// shortens that time makes the keeper visit the session.
+    fn quiet_ns(&self, now: Moment) -> u64 {
+        if self.grants.has_manual_grants()
+            || self.has_gates.load(SeqCst)
+            || self.context.engine.has_per_grant_deadlines()
+        {
+            return 0;
+        }
+        let ttl_ns = self.shortest_ttl_ns();
+        (holder_ttl(ttl_ns) - ttl_ns / 3).saturating_sub(self.grants.last_renewal().elapsed_ns(now))
     }
 
     pub(super) fn is_watchdog_expired(&self) -> bool {
