@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{CollectTree, SessionId};
+use crate::base::{CollectTree, SessionId, work};
 
 use super::listing::TargetListing;
 use super::query::take_page;
@@ -16,6 +16,53 @@ use super::state::{
 
 /// Maximum number of [`RunSummary::tried_workers`] in the summary of one schedule.
 const TRIED_WORKERS_MAX: usize = 65_536;
+
+/// Maximum number of [`KnownTargets`] in one query. Further ones are ignored.
+pub const KNOWN_SCHEDULES_MAX: usize = 16;
+/// Maximum number of [`KnownTargets::proposed`] for which a summary is partial.
+const PROPOSED_TARGETS_MAX: usize = 1_024;
+
+/// What a copy knows about the targets of a schedule. Every run changes its schedule, so a tick
+/// with thousands of targets would otherwise send all of them again and again.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct KnownTargets {
+    /// ID of the schedule.
+    #[n(0)]
+    pub schedule: String,
+    /// Revision of the definition.
+    #[n(1)]
+    pub revision: u64,
+    /// See [`TargetListing::answers`].
+    #[n(2)]
+    pub answers: u64,
+    /// The targets whose watermarks the driver has proposed to move.
+    #[n(3)]
+    pub proposed: BTreeSet<String>,
+    /// The [digest](KnownTargets::digest) of all other watermarks. It reveals a change that the
+    /// driver has not caused, such as a rewind or a reset.
+    #[n(4)]
+    pub digest: u64,
+}
+
+impl KnownTargets {
+    /// Sums up the watermarks of the targets that are not in `proposed`. It reads no other name,
+    /// and so takes microseconds for thousands of targets.
+    pub fn digest(watermarks: &BTreeMap<String, i64>, proposed: &BTreeSet<String>) -> u64 {
+        // Without the mixing, equal steps forward and back would cancel out.
+        let add = |sum: u64, at_ms: &i64| {
+            let product = u128::from(*at_ms as u64) * 0x9e37_79b9_7f4a_7c15;
+            sum.wrapping_add((product >> 64) as u64 ^ product as u64)
+        };
+        let excluded = proposed.iter().filter_map(|target| watermarks.get(target)).fold(0, add);
+        watermarks.values().fold(0, add).wrapping_sub(excluded)
+    }
+
+    fn matches(&self, entry: &ScheduleEntry) -> bool {
+        (self.revision, self.answers) == (entry.revision, entry.listing.answers)
+            && self.proposed.len() <= PROPOSED_TARGETS_MAX
+            && self.digest == Self::digest(&entry.watermarks, &self.proposed)
+    }
+}
 
 /// How much a copy of the schedules knows. The default is an empty copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -105,6 +152,10 @@ pub struct ScheduleSummary {
     pub runs: Vec<RunSummary>,
     #[n(8)]
     pub listing: TargetListing,
+    /// `Some(true)` if the copy's [`KnownTargets`] are right. `listing` then has no targets, and
+    /// `watermarks` and `last_runs` have only the proposed ones.
+    #[n(9)]
+    pub is_partial: Option<bool>,
 }
 
 /// The parts of a run that planning needs. Undocumented fields are those of [`Run`].
@@ -145,10 +196,21 @@ impl RunSummary {
 
 impl OrchestratorState {
     /// Returns the first page of the changes after `cursor`. `clock_ms` is the ledger clock.
-    pub fn changes_after(&self, cursor: ChangeCursor, clock_ms: u64) -> ScheduleChanges {
+    pub fn changes_after(
+        &self,
+        cursor: ChangeCursor,
+        known: &[KnownTargets],
+        clock_ms: u64,
+    ) -> ScheduleChanges {
         let removed = self.removed_after(cursor.version);
         let cursor = if removed.is_some() { cursor } else { ChangeCursor::default() };
-        let summary = |entry| self.summary(entry, clock_ms);
+        // A schedule that has been removed and defined again is not the one that the copy knows.
+        let known = if removed.as_ref().is_some_and(Vec::is_empty) { known } else { &[] };
+        let summary = |entry: &ScheduleEntry| {
+            let mut known = known.iter().take(KNOWN_SCHEDULES_MAX);
+            let known = known.find(|known| known.schedule == entry.definition.id);
+            self.summary(entry, known.filter(|known| known.matches(entry)), clock_ms)
+        };
         let schedules = take_page(self.changed_since(cursor.schedules).map(summary));
         let unread = self.changed_since(cursor.schedules).nth(schedules.len());
         let mut changed =
@@ -209,25 +271,49 @@ impl OrchestratorState {
         runs
     }
 
-    fn summary(&self, entry: &ScheduleEntry, clock_ms: u64) -> ScheduleSummary {
+    fn summary(
+        &self,
+        entry: &ScheduleEntry,
+        known: Option<&KnownTargets>,
+        clock_ms: u64,
+    ) -> ScheduleSummary {
         let mut tried_max = TRIED_WORKERS_MAX;
         let runs = self.runs_to_plan(entry, clock_ms).into_iter().map(|run| {
             let summary = RunSummary::of(run, tried_max.max(1));
             tried_max = tried_max.saturating_sub(summary.tried_workers.len());
             summary
         });
-        let last_runs =
-            entry.targets.iter().filter_map(|(name, t)| Some((name.clone(), t.last_run?)));
+        let proposed = known.map(|known| &known.proposed);
         ScheduleSummary {
             definition: entry.definition.clone(),
             revision: entry.revision,
             created_ms: entry.created_ms,
             paused: entry.paused.clone(),
-            watermarks: entry.watermarks.clone(),
+            watermarks: select(&entry.watermarks, proposed, |at_ms| Some(*at_ms)),
             early: self.early.get(&entry.definition.id).cloned().unwrap_or_default(),
-            last_runs: last_runs.collect_tree(),
+            last_runs: select(&entry.targets, proposed, |record| record.last_run),
             runs: runs.collect(),
-            listing: entry.listing.clone(),
+            listing: known
+                .map_or_else(|| entry.listing.clone(), |_| entry.listing.without_targets()),
+            is_partial: known.map(|_| true),
         }
+    }
+}
+
+/// Copies a value of each target in `names`, or of all targets if that is `None`.
+fn select<R, V>(
+    rows: &BTreeMap<String, R>,
+    names: Option<&BTreeSet<String>>,
+    value: impl Fn(&R) -> Option<V>,
+) -> BTreeMap<String, V> {
+    let copy = |(name, row): (&String, &R)| {
+        work::count();
+        Some((name.clone(), value(row)?))
+    };
+    match names {
+        Some(names) => {
+            names.iter().filter_map(|name| copy(rows.get_key_value(name)?)).collect_tree()
+        }
+        None => rows.iter().filter_map(copy).collect_tree(),
     }
 }

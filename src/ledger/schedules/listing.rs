@@ -67,6 +67,10 @@ impl TargetListing {
         self.targets.as_ref()?.get(target)
     }
 
+    pub(super) fn without_targets(&self) -> TargetListing {
+        TargetListing { targets: None, failure: self.failure.clone(), ..*self }
+    }
+
     pub(super) fn pending_worker(&self) -> Option<SessionId> {
         self.worker.filter(|_| self.is_pending)
     }

@@ -79,7 +79,9 @@ use crate::base::{Key, SessionId};
 pub use apply::truncate_message;
 pub use batch::BATCH_CHANGES_MAX;
 pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
-pub use changes::{ChangeCursor, RunSummary, ScheduleChanges, ScheduleSummary};
+pub use changes::{
+    ChangeCursor, KNOWN_SCHEDULES_MAX, KnownTargets, RunSummary, ScheduleChanges, ScheduleSummary,
+};
 pub use health::{ProblemKind, ScheduleProblem};
 pub use listing::{LISTED_NODES_MAX, LISTING_BYTES_MAX, ListingStatus, TargetListing, TargetNodes};
 pub use op::{

@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 use crate::base::Token;
 use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 
-use super::changes::{ChangeCursor, ScheduleChanges};
+use super::changes::{ChangeCursor, KnownTargets, ScheduleChanges};
 use super::cost::Work;
 use super::health::ScheduleProblem;
 use super::schedule::Schedule;
@@ -94,9 +94,9 @@ pub enum OrchQuery {
     /// A page of the [`OrchestratorStatus`].
     #[n(5)]
     Status(#[n(0)] StatusCursor),
-    /// The driver's next page of changes.
+    /// The driver's next page of changes. A member may ignore the [`KnownTargets`].
     #[n(6)]
-    Changes(#[n(0)] ChangeCursor),
+    Changes(#[n(0)] ChangeCursor, #[n(1)] Option<Vec<KnownTargets>>),
     /// What concerns one worker.
     #[n(7)]
     Worker(#[n(0)] WorkerQuery),
@@ -315,8 +315,9 @@ impl OrchestratorState {
             OrchQuery::Status(from) => {
                 Some(OrchQueryResult::Status(Box::new(self.status(from, now))))
             }
-            OrchQuery::Changes(cursor) => {
-                Some(OrchQueryResult::Changes(Box::new(self.changes_after(*cursor, now))))
+            OrchQuery::Changes(cursor, known) => {
+                let known = known.as_deref().unwrap_or_default();
+                Some(OrchQueryResult::Changes(Box::new(self.changes_after(*cursor, known, now))))
             }
             OrchQuery::Worker(query) => {
                 Some(OrchQueryResult::Worker(Box::new(self.worker_view(*query))))

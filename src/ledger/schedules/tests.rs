@@ -223,7 +223,8 @@ fn driver_reads_only_the_runs_that_can_be_next() {
     let postpone = OrchOp::Finish { run: 1, token, end, message: String::new(), now_ms: NOW_MS };
     assert_eq!(fixture.execute(worker, postpone), OrchOutcome::Done);
     let clock_ms = fixture.ledger.clock_ms();
-    let read = |state: &OrchestratorState| state.changes_after(ChangeCursor::default(), clock_ms);
+    let read =
+        |state: &OrchestratorState| state.changes_after(ChangeCursor::default(), &[], clock_ms);
     let changes = fixture.ledger.with_orchestrator(read);
     // Run 1 is delayed, run 30 is assigned, and only run 40 may start outside a window.
     assert_eq!(

@@ -371,8 +371,8 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
             Component(C::Schedules(OrchQuery::Runs { after: 0, limit: 10 }));
         Component(C::Schedules(OrchQuery::Status(_))) =>
             Component(C::Schedules(OrchQuery::Status(StatusCursor::Start)));
-        Component(C::Schedules(OrchQuery::Changes(_))) =>
-            Component(C::Schedules(OrchQuery::Changes(ChangeCursor::default())));
+        Component(C::Schedules(OrchQuery::Changes(..))) =>
+            Component(C::Schedules(OrchQuery::Changes(ChangeCursor::default(), None)));
         Component(C::Schedules(OrchQuery::Worker(_))) => Component(C::Schedules(
             OrchQuery::Worker(WorkerQuery { session: SESSION, after: None }),
         ));

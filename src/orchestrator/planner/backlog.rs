@@ -108,11 +108,14 @@ pub(crate) struct ProposalBacklog {
     /// Lists each blocked proposal under every budget that it needs, even if the proposal waits for
     /// another resource.
     by_budget: BTreeMap<String, BTreeMap<BacklogRank, MissingResource>>,
+    /// The number of a schedule's further proposals that have not been computed, by schedule ID.
+    omitted: BTreeMap<String, usize>,
 }
 
 impl ProposalBacklog {
     /// Removes a schedule's blocked proposals so that they can be recomputed.
     pub fn remove(&mut self, id: &str) {
+        self.omitted.remove(id);
         for (resource, rank) in self.by_schedule.remove(id).unwrap_or_default() {
             let Some(proposal) = remove_nested(&mut self.by_resource, &resource, &rank) else {
                 continue;
@@ -123,22 +126,35 @@ impl ProposalBacklog {
         }
     }
 
+    /// Records that a schedule has `count` more proposals than those that it has submitted.
+    pub fn set_omitted(&mut self, id: &str, count: usize) {
+        if count > 0 {
+            self.omitted.insert(id.to_owned(), count);
+        }
+    }
+
     /// Returns whether a proposal did not fit into the last round.
     pub fn waits_for_next_round(&self) -> bool {
         self.by_resource.contains_key(&MissingResource::Start)
     }
 
-    /// Returns the number of blocked proposals per resource.
+    /// Returns the number of blocked proposals per resource. The omitted proposals of a schedule
+    /// count like its last blocked one.
     pub fn counts(&self) -> BTreeMap<String, usize> {
         let label = |resource: &MissingResource| match resource {
             MissingResource::Worker => "worker".to_owned(),
             MissingResource::Start => "start".to_owned(),
             MissingResource::Budget(name) => format!("budget {name}"),
         };
-        self.by_resource
-            .iter()
-            .map(|(resource, waiting)| (label(resource), waiting.len()))
-            .collect_tree()
+        let blocked = self.by_resource.iter();
+        let mut counts: BTreeMap<String, usize> =
+            blocked.map(|(resource, waiting)| (label(resource), waiting.len())).collect_tree();
+        for (id, omitted) in &self.omitted {
+            if let Some((resource, _)) = self.by_schedule.get(id).and_then(|all| all.last()) {
+                *counts.entry(label(resource)).or_default() += omitted;
+            }
+        }
+        counts
     }
 
     fn put(&mut self, resource: MissingResource, proposal: RunProposal) {

@@ -13,27 +13,32 @@
 //! A round has few proposals, and the next round waits for their responses. The driver's load
 //! therefore falls when the cluster slows down, and a lease renewal never has much ahead of it.
 
+mod agenda;
 mod backlog;
+mod cache;
 pub mod dag;
 mod listing;
 pub mod misfire;
 pub mod parse;
 pub mod place;
 mod proposals;
+#[cfg(test)]
+mod tests;
 pub mod themis;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::SessionId;
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    ChangeCursor, OrchOp, OrchOutcome, Pause, RunBudget, Schedule, ScheduleChanges, SkipReason,
-    Worker,
+    ChangeCursor, KNOWN_SCHEDULES_MAX, KnownTargets, OrchOp, OrchOutcome, Pause, RunBudget,
+    Schedule, ScheduleChanges, SkipReason, Worker,
 };
 
 use self::backlog::{AvailableCapacity, ProposalBacklog};
-use self::proposals::{CachedSchedule, RunProposal, ScheduleProposals, schedule_proposals};
+use self::cache::CachedSchedule;
+use self::proposals::{RunProposal, ScheduleProposals, schedule_proposals};
 
 /// Backoff before retrying a rejected proposal, in ms. A change to the proposal's schedule cancels
 /// the backoff.
@@ -78,6 +83,8 @@ pub struct Planner {
     /// Schedules whose proposal was rejected for lack of a resource that the cache shows as free.
     /// They are re-evaluated on the next cache update.
     stale_rejections: BTreeSet<String>,
+    /// The schedules with many targets that have had proposals most recently.
+    recent: VecDeque<String>,
 }
 
 impl Planner {
@@ -89,6 +96,12 @@ impl Planner {
     /// Returns how much the cache knows.
     pub fn cursor(&self) -> ChangeCursor {
         self.cursor
+    }
+
+    /// Returns the targets that the next changes need not repeat. Those changes must be applied
+    /// before the next planning round.
+    pub fn known_targets(&self) -> Vec<KnownTargets> {
+        self.recent.iter().filter_map(|id| self.schedules.get(id)?.known_targets()).collect()
     }
 
     /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.
@@ -127,12 +140,16 @@ impl Planner {
             self.remove_schedule(&id);
         }
         for summary in changes.schedules {
+            let is_partial = summary.is_partial == Some(true);
             let mut cached = CachedSchedule::new(summary, changes.clock_ms, local_ms);
             let id = cached.definition.id.clone();
             let old = self.schedules.remove(&id);
             self.unindex_runs(old.as_ref());
             let mut calendar = None;
-            if let Some(old) = old {
+            if let Some(mut old) = old {
+                if is_partial {
+                    cached.complete(&mut old);
+                }
                 cached.waiting_since = old.waiting_since;
                 if old.revision == cached.revision {
                     (calendar, cached.listing_timer) = (Some(old.calendar), old.listing_timer);
@@ -241,6 +258,7 @@ impl Planner {
                 if let Some(check_ms) = evaluated.next_check_ms {
                     self.set_timer(&id, check_ms.max(now_ms + 1));
                 }
+                self.backlog.set_omitted(&id, evaluated.omitted);
                 all.extend(evaluated.all.into_iter().map(|proposal| (proposal, evaluated.slots)));
             }
             // Sort by rank, then by longest wait. A rank combines priority with waiting time, so a
@@ -268,17 +286,35 @@ impl Planner {
             }
         }
         self.workers = capacity.workers;
-        for op in &ops {
-            if let OrchOp::RequestTargets { schedule } = op
-                && let Some(cached) = self.schedules.get_mut(schedule)
-            {
-                cached.listing_timer.on_asked(local_ms);
-            }
-        }
+        ops.iter().for_each(|op| self.record_proposal(op, local_ms));
         let starts = self.backlog.waits_for_next_round().then_some(now_ms);
         Plan {
             ops,
             next_ms: self.timers.first().map(|(at, _)| *at).into_iter().chain(starts).min(),
+        }
+    }
+
+    /// Records what the ledger may change because of `op`.
+    fn record_proposal(&mut self, op: &OrchOp, local_ms: u64) {
+        let (id, target) = match op {
+            OrchOp::Claim(claim) => (&claim.schedule, &claim.target),
+            OrchOp::Skip { schedule, target, .. } => (schedule, target),
+            OrchOp::RequestTargets { schedule } => {
+                if let Some(cached) = self.schedules.get_mut(schedule) {
+                    cached.listing_timer.on_asked(local_ms);
+                }
+                return;
+            }
+            _ => return,
+        };
+        let Some(cached) = self.schedules.get_mut(id).filter(|c| c.agenda.is_some()) else {
+            return;
+        };
+        cached.proposed.insert(target.clone());
+        if self.recent.front() != Some(id) {
+            self.recent.retain(|other| other != id);
+            self.recent.push_front(id.clone());
+            self.recent.truncate(KNOWN_SCHEDULES_MAX);
         }
     }
 

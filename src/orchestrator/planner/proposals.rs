@@ -3,117 +3,22 @@
 //!
 //! A *claim* creates the run for a tick, and an *assignment* gives an existing run to a worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::SessionId;
+use crate::base::{SessionId, work};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
-    Claim, OrchOp, OverlapPolicy, Pause, RunScope, RunSummary, Schedule, ScheduleSummary,
-    SkipReason, TargetListing, WindowStatus, Worker, count_early, count_eligible_nodes,
+    Claim, OrchOp, OverlapPolicy, RunScope, Schedule, SkipReason, WindowStatus, Worker, count_early,
 };
 
-use super::listing::ListingTimer;
+use super::agenda::{AGENDA_TARGETS_MIN, Agenda};
+use super::cache::CachedSchedule;
 use super::misfire::due_ticks;
 use super::place::PlacementRequest;
 
 /// Placeholder for the worker until one is chosen.
 const UNASSIGNED: SessionId = SessionId(0);
-
-/// The parts of a run that planning needs.
-#[derive(Clone, Debug)]
-pub(crate) struct CachedRun {
-    pub run: u64,
-    target: String,
-    /// Earliest start time of a waiting run on the local clock, in ms; `None` if it is assigned.
-    due_at: Option<u64>,
-    manual: bool,
-    force: bool,
-    since: u64,
-    tried_workers: Vec<SessionId>,
-}
-
-/// The parts of a schedule that planning needs.
-#[derive(Debug)]
-pub(crate) struct CachedSchedule {
-    pub definition: Arc<Schedule>,
-    pub revision: u64,
-    created_ms: i64,
-    paused: Option<Pause>,
-    pub watermarks: BTreeMap<String, i64>,
-    /// Ticks that were started before their time because a clock ran ahead, by target. They must
-    /// not start again when their time comes.
-    early: BTreeMap<String, BTreeSet<i64>>,
-    last_runs: BTreeMap<String, u64>,
-    listing: TargetListing,
-    pub listing_timer: ListingTimer,
-    /// The active runs, sorted by target and ID.
-    pub runs: Vec<CachedRun>,
-    pub calendar: Option<Arc<Calendar>>,
-    /// End of the backoff after a rejected proposal, in Unix ms.
-    pub backoff_until_ms: i64,
-    /// For each target, the time since which it has been waiting to start a run, in Unix ms. If a
-    /// waiting tick is missed, the next tick inherits this time. Otherwise each new tick would
-    /// reset the waiting time, and a frequent schedule would never gain priority by waiting.
-    pub waiting_since: BTreeMap<String, i64>,
-}
-
-impl CachedSchedule {
-    /// `clock_ms` is the ledger clock in the summary, and `local_ms` the local clock at its
-    /// arrival.
-    pub fn new(summary: ScheduleSummary, clock_ms: u64, local_ms: u64) -> CachedSchedule {
-        let cache = |run: RunSummary| CachedRun {
-            run: run.id,
-            target: run.target,
-            due_at: run.due_at.map(|at| local_ms + at.saturating_sub(clock_ms)),
-            manual: run.manual,
-            force: run.force,
-            since: local_ms.saturating_sub(clock_ms.saturating_sub(run.since)),
-            tried_workers: run.tried_workers,
-        };
-        let mut runs = Vec::from_iter(summary.runs.into_iter().map(cache));
-        runs.sort_by(|a, b| a.target.cmp(&b.target));
-        CachedSchedule {
-            definition: summary.definition,
-            revision: summary.revision,
-            created_ms: summary.created_ms,
-            paused: summary.paused,
-            watermarks: summary.watermarks,
-            early: summary.early,
-            last_runs: summary.last_runs,
-            listing_timer: ListingTimer::new(&summary.listing),
-            listing: summary.listing,
-            runs,
-            calendar: None,
-            backoff_until_ms: i64::MIN,
-            waiting_since: BTreeMap::new(),
-        }
-    }
-
-    fn rank(&self, target: &str, at_ms: i64) -> Rank {
-        Rank {
-            at_ms: at_ms.saturating_sub(i64::from(self.definition.priority) * 1_000),
-            last_run: self.last_runs.get(target).copied(),
-        }
-    }
-
-    /// Returns how many more runs the schedule's parallelism limit allows.
-    fn slots(&self, workers: &[Worker]) -> usize {
-        let (parallel, percent) = match self.definition.scope {
-            Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
-                (max_parallel as usize, max_parallel_percent as usize)
-            }
-            Some(RunScope::EachTarget { max_parallel }) => (max_parallel as usize, 0),
-            Some(RunScope::Singleton) | None => (0, 0),
-        };
-        let mut limit = if parallel == 0 { usize::MAX } else { parallel };
-        if percent != 0 {
-            let eligible = count_eligible_nodes(workers.iter(), &self.definition);
-            limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
-        }
-        limit.saturating_sub(self.runs.iter().filter(|r| r.due_at.is_none()).count())
-    }
-}
 
 /// The order in which proposals get their resources, lowest first. It does not depend on the
 /// current time, so the relative order of two proposals never changes.
@@ -144,11 +49,16 @@ pub(crate) struct RunProposal {
     op: OrchOp,
 }
 
+impl Rank {
+    /// The rank of a proposal that needs no worker. It precedes all starts.
+    const FIRST: Rank = Rank { at_ms: i64::MIN, last_run: None };
+}
+
 impl RunProposal {
     /// Creates a proposal that starts nothing. It precedes all starts.
     fn without_worker(definition: &Arc<Schedule>, target: &str, at_ms: i64, op: OrchOp) -> Self {
         RunProposal {
-            rank: Rank { at_ms: i64::MIN, last_run: None },
+            rank: Rank::FIRST,
             at_ms,
             definition: definition.clone(),
             target: target.to_owned(),
@@ -193,6 +103,8 @@ pub(crate) struct ScheduleProposals {
     pub all: Vec<RunProposal>,
     /// Maximum number of these proposals that may start a run now.
     pub slots: usize,
+    /// Number of further targets that have proposals, which rank behind these.
+    pub omitted: usize,
     /// True if a run waits for a target that does not exist now.
     lacks_target: bool,
     /// When to re-evaluate the schedule if nothing changes earlier, in Unix ms.
@@ -222,6 +134,7 @@ pub(crate) fn schedule_proposals(
     if let Some(until) = paused {
         proposals.next_check_ms = (until != i64::MAX).then_some(until);
         cached.waiting_since.clear();
+        cached.agenda = None;
         return proposals;
     }
     if cached.backoff_until_ms > now_ms {
@@ -230,24 +143,15 @@ pub(crate) fn schedule_proposals(
     }
     cached.backoff_until_ms = i64::MIN;
     let window = calendar.window_status(now_ms);
-    let targets = targets(cached, workers);
-    let has_targets = !targets.is_empty();
+    let targets = targets(cached, workers, now_ms);
+    let has_targets = !targets.is_empty() || cached.agenda.is_some();
     proposals.slots = cached.slots(workers);
     propose_assignments(cached, &targets, workers, (now_ms, local_ms), window, &mut proposals);
-    let mut waiting_since = BTreeMap::new();
     if cached.definition.enabled {
-        for target in targets {
-            waiting_since.extend(propose_ticks(
-                cached,
-                &calendar,
-                target,
-                now_ms,
-                window,
-                &mut proposals,
-            ));
-        }
+        propose_all_ticks(cached, &calendar, &targets, now_ms, window, &mut proposals);
+    } else {
+        cached.waiting_since.clear();
     }
-    cached.waiting_since = waiting_since;
     if proposals.all.iter().any(RunProposal::is_start)
         && let WindowStatus::Open { until_ms } = window
         && until_ms != i64::MAX
@@ -314,8 +218,7 @@ fn propose_assignments(
             continue;
         }
         // A run bound to a target must wait until that target is available again.
-        let target =
-            targets.binary_search_by(|t| t.name.cmp(&run.target)).ok().map(|at| &targets[at]);
+        let target = find_target(targets, &run.target);
         if target.is_none() && !run.target.is_empty() {
             proposals.lacks_target = true;
             continue;
@@ -352,16 +255,53 @@ fn propose_assignments(
     }
 }
 
-/// Proposes claims and skips for a target's due ticks. If a claim is proposed that needs a worker,
-/// returns the target's name and the time since which the target has waited.
-fn propose_ticks(
-    cached: &CachedSchedule,
+/// Proposes claims and skips for `targets`, and records what each of them is waiting for.
+fn propose_all_ticks(
+    cached: &mut CachedSchedule,
     calendar: &Calendar,
-    target: ScheduleTarget,
+    targets: &[ScheduleTarget],
     now_ms: i64,
     window: WindowStatus,
     proposals: &mut ScheduleProposals,
-) -> Option<(String, i64)> {
+) {
+    if cached.agenda.is_none() {
+        cached.waiting_since.retain(|name, _| find_target(targets, name).is_some());
+        let is_listed = matches!(cached.definition.scope, Some(RunScope::EachTarget { .. }));
+        cached.agenda = (is_listed && targets.len() >= AGENDA_TARGETS_MIN).then(Agenda::default);
+    }
+    let mut proposing = 0;
+    for target in targets {
+        work::count();
+        let mut own = ScheduleProposals::default();
+        match propose_ticks(cached, calendar, target, now_ms, window, &mut own) {
+            Some(since_ms) => cached.waiting_since.insert(target.name.clone(), since_ms),
+            None => cached.waiting_since.remove(&target.name),
+        };
+        if let Some(agenda) = &mut cached.agenda {
+            let ranks = own.all.iter().map(|p| if p.overlaps { Rank::FIRST } else { p.rank });
+            let nodes = target.allowed_nodes.as_deref().unwrap_or_default();
+            agenda.record(&target.name, nodes, own.next_check_ms, ranks.min());
+        }
+        proposing += usize::from(!own.all.is_empty());
+        proposals.all.append(&mut own.all);
+        own.next_check_ms.into_iter().for_each(|at_ms| proposals.check_again_at(at_ms));
+    }
+    if let Some(agenda) = &cached.agenda {
+        proposals.omitted = agenda.waiting() - proposing;
+        agenda.next_check_ms().into_iter().for_each(|at_ms| proposals.check_again_at(at_ms));
+    }
+}
+
+/// Proposes claims and skips for a target's due ticks. If a claim is proposed that needs a worker,
+/// returns the time since which the target has waited.
+fn propose_ticks(
+    cached: &CachedSchedule,
+    calendar: &Calendar,
+    target: &ScheduleTarget,
+    now_ms: i64,
+    window: WindowStatus,
+    proposals: &mut ScheduleProposals,
+) -> Option<i64> {
     let definition = &cached.definition;
     let mut watermark = cached.watermarks.get(&target.name).copied().unwrap_or(cached.created_ms);
     let mut from = watermark.max(cached.created_ms).max(target.since_ms);
@@ -448,13 +388,13 @@ fn propose_ticks(
         at_ms: waiting_since,
         definition: definition.clone(),
         target: target.name.clone(),
-        allowed_nodes: target.allowed_nodes,
+        allowed_nodes: target.allowed_nodes.clone(),
         tried_workers: Vec::new(),
         is_delayed: false,
         overlaps,
         op: OrchOp::Claim(Box::new(claim)),
     });
-    (!overlaps).then_some((target.name, waiting_since))
+    (!overlaps).then_some(waiting_since)
 }
 
 /// Returns the maximum number of concurrent runs per target.
@@ -468,8 +408,12 @@ struct ScheduleTarget {
     since_ms: i64,
 }
 
-/// Returns the targets, ordered by name.
-fn targets(cached: &CachedSchedule, workers: &[Worker]) -> Vec<ScheduleTarget> {
+fn find_target<'a>(targets: &'a [ScheduleTarget], name: &str) -> Option<&'a ScheduleTarget> {
+    targets.binary_search_by(|target| target.name.as_str().cmp(name)).ok().map(|at| &targets[at])
+}
+
+/// Returns the targets to evaluate, ordered by name. Without an agenda, those are all targets.
+fn targets(cached: &mut CachedSchedule, workers: &[Worker], now_ms: i64) -> Vec<ScheduleTarget> {
     let definition = &cached.definition;
     match definition.scope {
         Some(RunScope::EachNode { .. }) => {
@@ -490,7 +434,14 @@ fn targets(cached: &CachedSchedule, workers: &[Worker]) -> Vec<ScheduleTarget> {
                 allowed_nodes: Some(nodes.clone()),
                 since_ms: i64::MIN,
             };
-            cached.listing.targets.iter().flatten().map(target).collect()
+            let Some(listed) = &cached.listing.targets else { return Vec::new() };
+            let Some(agenda) = &mut cached.agenda else {
+                return listed.iter().map(target).collect();
+            };
+            let mut names = agenda.select(workers, now_ms);
+            let waiting_runs = cached.runs.iter().filter(|run| run.due_at.is_some());
+            names.extend(waiting_runs.map(|run| run.target.clone()));
+            names.iter().filter_map(|name| listed.get_key_value(name)).map(target).collect()
         }
         Some(RunScope::Singleton) | None => {
             vec![ScheduleTarget { name: String::new(), allowed_nodes: None, since_ms: i64::MIN }]

@@ -79,7 +79,9 @@ impl ElectedPlanner for ScheduleDriver {
         let changes =
             self.changes.get_or_insert_with(|| WatchedQuery::new(core, schedules_watch_key(None)));
         loop {
-            match changes.poll(core, || OrchQuery::Changes(self.planner.cursor())) {
+            let query =
+                || OrchQuery::Changes(self.planner.cursor(), Some(self.planner.known_targets()));
+            match changes.poll(core, query) {
                 QueryProgress::Current => break,
                 QueryProgress::Pending => return Ok((Vec::new(), None)),
                 QueryProgress::Failed(retry_ns) => return Ok((Vec::new(), Some(retry_ns))),

@@ -92,7 +92,7 @@ struct World {
 }
 
 fn read_changes(ledger: &Ledger, planner: &Planner) -> ScheduleChanges {
-    ledger.with_orchestrator(|state| state.changes_after(planner.cursor(), ledger.clock_ms()))
+    ledger.with_orchestrator(|state| state.changes_after(planner.cursor(), &[], ledger.clock_ms()))
 }
 
 fn schedules_outcome(outcome: Outcome) -> OrchOutcome {

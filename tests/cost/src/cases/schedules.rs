@@ -48,7 +48,7 @@ fn read_all(member: &mut Member, id: &str) {
     }
     let mut cursor = None;
     while cursor.is_none_or(ChangeCursor::has_more) {
-        let changes = ask(member, OrchQuery::Changes(cursor.unwrap_or_default()));
+        let changes = ask(member, OrchQuery::Changes(cursor.unwrap_or_default(), None));
         let OrchQueryResult::Changes(page) = changes else { panic!() };
         cursor = Some(page.cursor);
     }

@@ -105,7 +105,7 @@ pub fn queries(id: &str) -> Vec<Query> {
         OrchQuery::Runs { after: 0, limit: u32::MAX },
         OrchQuery::Status(StatusCursor::Start),
         OrchQuery::Status(StatusCursor::Schedule(before())),
-        OrchQuery::Changes(ChangeCursor::default()),
+        OrchQuery::Changes(ChangeCursor::default(), None),
         OrchQuery::LongestRuns { after: before() },
     ];
     all.map(query).into()
