@@ -3,10 +3,13 @@
 //! A core thread enqueues a call and blocks. A Python worker thread dequeues it, invokes the object
 //! and posts the response. Core threads therefore never enter the interpreter, and an object that
 //! hangs at exit blocks only its own worker thread.
+//!
+//! Workers are woken one at a time, each when the previous one has the GIL. A thread that waits for
+//! the GIL wakes up every 5 ms, so hundreds of them would leave no CPU time for their calls.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -20,7 +23,15 @@ struct CallQueue<C, A> {
     next: u64,
     /// Number of worker threads that are waiting for a call.
     idle: usize,
+    /// True while a worker that has taken a call is waiting for the GIL.
+    is_attaching: bool,
     closed: bool,
+}
+
+impl<C, A> CallQueue<C, A> {
+    fn can_take(&self) -> bool {
+        !self.pending.is_empty() && !self.is_attaching
+    }
 }
 
 /// A queue of requests of type `C` to one object, with responses of type `A`.
@@ -36,6 +47,7 @@ impl<C, A> Default for HostCalls<C, A> {
             reply_senders: HashMap::new(),
             next: 0,
             idle: 0,
+            is_attaching: false,
             closed: false,
         };
         HostCalls { queue: Mutex::new(queue), changed: Condvar::new() }
@@ -46,18 +58,24 @@ impl<C: Send, A: Send> HostCalls<C, A> {
     /// Enqueues a call and waits for its response. Returns `None` if the queue is closed.
     pub fn call(&self, call: C) -> Option<A> {
         let (tx, rx) = sync_channel(1);
-        {
-            let mut queue = lock(&self.queue);
-            if queue.closed {
-                return None;
-            }
-            queue.next += 1;
-            let id = queue.next;
-            queue.reply_senders.insert(id, tx);
-            queue.pending.push_back((id, call));
+        let mut queue = lock(&self.queue);
+        if queue.closed {
+            return None;
         }
-        self.changed.notify_one();
+        queue.next += 1;
+        let id = queue.next;
+        queue.reply_senders.insert(id, tx);
+        queue.pending.push_back((id, call));
+        self.wake_worker(queue);
         rx.recv().ok()
+    }
+
+    fn wake_worker(&self, queue: MutexGuard<'_, CallQueue<C, A>>) {
+        let can_take = queue.can_take();
+        drop(queue);
+        if can_take {
+            self.changed.notify_one();
+        }
     }
 
     /// Waits for the next call. Returns its ID, the call, and whether another worker thread is
@@ -66,15 +84,15 @@ impl<C: Send, A: Send> HostCalls<C, A> {
     pub fn take(&self, py: Python<'_>, idle: f64) -> PyResult<Option<(u64, C, bool)>> {
         let idle = Duration::try_from_secs_f64(idle)
             .map_err(|_| invalid(py, "idle", "invalid duration"))?;
-        Ok(py.detach(|| {
+        let taken = py.detach(|| {
             let mut queue = lock(&self.queue);
             queue.idle += 1;
-            let is_empty = |q: &mut CallQueue<C, A>| q.pending.is_empty() && !q.closed;
+            let must_wait = |q: &mut CallQueue<C, A>| !q.can_take() && !q.closed;
             loop {
                 let wait_result;
                 (queue, wait_result) = self
                     .changed
-                    .wait_timeout_while(queue, idle, is_empty)
+                    .wait_timeout_while(queue, idle, must_wait)
                     .unwrap_or_else(PoisonError::into_inner);
                 // Busy workers may hang in Python code, so the last idle worker must not exit.
                 if !wait_result.timed_out() || queue.idle > 1 {
@@ -82,9 +100,17 @@ impl<C: Send, A: Send> HostCalls<C, A> {
                 }
             }
             queue.idle -= 1;
-            let (id, call) = queue.pending.pop_front()?;
-            Some((id, call, queue.idle <= queue.pending.len()))
-        }))
+            let taken = if queue.can_take() { queue.pending.pop_front() } else { None };
+            queue.is_attaching |= taken.is_some();
+            taken
+        });
+        let Some((id, call)) = taken else { return Ok(None) };
+        let mut queue = lock(&self.queue);
+        queue.is_attaching = false;
+        // One idle worker is enough, because it asks for the next when it takes a call.
+        let needs_worker = queue.idle == 0;
+        self.wake_worker(queue);
+        Ok(Some((id, call, needs_worker)))
     }
 
     /// Delivers the response to a call.
