@@ -97,17 +97,30 @@ def expiry(t: Trial) -> None:
         wait_until(lambda: len(lost) == t.size)
 
 
+# A phase that lasts ten times as long beside ten times as many sessions would include a hundred
+# times as many renewals. These sessions need none, and `renewals` measures them.
 @feature(memory=2_000, cluster=500)
 def sessions(t: Trial) -> None:
     with t.phase("open"):
-        opened = [t.node.session(f"s{number}") for number in range(t.size)]
+        opened = [t.node.session(f"s{number}", ttl=LONG_TTL_S) for number in range(t.size)]
     with t.phase("lock"):
-        grants = [session.acquire(session.name) for session in opened]
+        grants = [session.acquire(session.name, ttl=LONG_TTL_S) for session in opened]
     t.observe(fixed=False)
     with t.phase("close"):
         for session, grant in zip(opened, grants, strict=True):
             grant.release()
             session.close()
+
+
+@feature(memory=2_000, cluster=500)
+def renewals(t: Trial) -> None:
+    ttl = 10
+    opened = [t.node.session(f"s{number}", ttl=ttl) for number in range(t.size)]
+    grants = [session.acquire(session.name, ttl=ttl) for session in opened]
+    # Each session is renewed once in any period of this length.
+    with t.phase("period"):
+        time.sleep(ttl / 3)
+    assert not any(grant.lost for grant in grants)
 
 
 @feature(memory=1_000, cluster=1_000)
@@ -368,10 +381,13 @@ def groups(t: Trial) -> None:
             replica.start()
         for replica in replicas:
             replica.wait_registered()
+    # A replica reads its position 20 times per lag limit. As with renewals, only `idle` has those.
     with t.phase("create"):
         for name in names:
-            t.node.groups.create(name, ["s1", "s2"], primary="s1")
+            t.node.groups.create(name, ["s1", "s2"], primary="s1", lag_limit=600)
         wait_until(lambda: all(replica.role() == "primary" for replica in replicas[: t.size]))
+    for name in names:
+        t.node.groups.alter(name, lag_limit=5)
     t.observe(fixed=False)
     with t.phase("list"):
         assert len(t.node.groups.list()) == t.size

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import fnmatch
+import gc
 import json
 import logging
 import os
@@ -31,6 +32,8 @@ Phases = dict[str, tuple[float, bool]]
 
 def run_trial(name: str, size: int, data: Path) -> None:
     logging.getLogger("tenure").setLevel(logging.ERROR)
+    # As in timeit: a full collection takes 20 ms or more, in whichever phase it happens to start.
+    gc.disable()
     with Trial(data, FEATURES[name].engine, size) as trial:
         trial.open()
         FEATURES[name].run(trial)
