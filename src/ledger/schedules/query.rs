@@ -96,7 +96,10 @@ pub enum OrchQuery {
     Status(#[n(0)] StatusCursor),
     /// The driver's next page of changes. A member may ignore the [`KnownTargets`].
     #[n(6)]
-    Changes(#[n(0)] ChangeCursor, #[n(1)] Option<Vec<KnownTargets>>),
+    Changes(
+        #[n(0)] ChangeCursor,
+        #[cbor(n(1), decode_with = "tagged::optional")] Option<Vec<KnownTargets>>,
+    ),
     /// What concerns one worker.
     #[n(7)]
     Worker(#[n(0)] WorkerQuery),
