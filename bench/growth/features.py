@@ -120,7 +120,9 @@ def renewals(t: Trial) -> None:
     # Each session is renewed once in any period of this length.
     with t.phase("period"):
         time.sleep(ttl / 3)
-    assert not any(grant.lost for grant in grants)
+    for grant in grants:
+        assert not grant.lost
+        grant.release()
 
 
 @feature(memory=1_000, cluster=1_000)
