@@ -22,15 +22,18 @@ int main(int argc, char** argv) {
   std::vector<tenure::Session> sessions;
   std::vector<tenure::Grant> grants;
   std::vector<tenure::Subscription> watches;
+  // Renewals would be charged to whichever phase is running. The feature `renewals` measures them.
+  tenure::LockOptions lasting;
+  lasting.ttl = std::chrono::minutes(10);
 
   phase("open_sessions", "growing", [&] {
     for (const auto& key : keys) {
-      sessions.push_back(node.open_session(key, std::chrono::minutes(10)).value());
+      sessions.push_back(node.open_session(key, lasting.ttl).value());
     }
   });
   phase("acquire", "growing", [&] {
     for (size_t at = 0; at < keys.size(); at++) {
-      grants.push_back(sessions[at].try_acquire(keys[at]).value());
+      grants.push_back(sessions[at].try_acquire(keys[at], lasting).value());
     }
   });
   phase("watch", "growing", [&] {
