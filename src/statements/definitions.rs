@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::orchestrator::planner::parse;
 
 /// Reserved kind that refers to a schedule instead of a catalog object.
-const SCHEDULE: &str = "schedule";
+pub(super) const SCHEDULE: &str = "schedule";
 /// Error message for statements issued while the outcome of `COMMIT` is unknown.
 pub(super) const IN_DOUBT: &str = "outcome of COMMIT unknown; run COMMIT again to resolve it";
 /// Maximum number of savepoints per transaction block.

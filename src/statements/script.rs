@@ -4,6 +4,7 @@
 //! `DRY RUN`, is never separated from it. No optional clause starts with a statement's first
 //! keyword, so statements on lines of their own need no semicolons.
 
+use super::definitions::SCHEDULE;
 use super::lexer::{LINE_BREAK, Lexeme, scan, tokenize};
 use super::parser::Parser;
 use super::sqlstate::StatementError;
@@ -57,7 +58,7 @@ pub fn is_terminated(script: &str) -> bool {
 fn check_schedule(statement: &Statement) -> Result<(), StatementError> {
     let Statement::Define(Definition { kind, action, .. }) = statement else { return Ok(()) };
     if let Create { payload, .. } | Replace { payload, .. } = action
-        && kind == "schedule"
+        && kind == SCHEDULE
     {
         parse::schedule(payload)?;
     }

@@ -181,7 +181,8 @@ def test_unnamed_statement_does_not_outlive_its_replacement(connection):
 
 def test_failed_block_rejects_session_commands(connection):
     link = connection.pgconn
-    link.exec_(b"BEGIN; SELEKT 1")
+    link.exec_(b"BEGIN")
+    link.exec_(b"SELEKT 1")
     assert sqlstate_in(link.exec_(b"CLOSE ALL")) == b"25P02"
     assert sqlstate_in(link.exec_(b"ROLLBACK")) is None
 
@@ -321,9 +322,10 @@ def test_ddl_in_one_query_string_is_atomic(cluster, tmp_path):
     with SqlServer(cluster, "--users", users) as server, server.connect(user="ada") as ada:
         ada.execute(f"{create}; ROLLBACK")
         assert sqlstate_of(ada.execute, f"{create}; SELEKT 1") == "42601"
-        assert sqlstate_of(ada.execute, f"{create}; SELEKT 1; COMMIT") == "42601"
+        assert sqlstate_of(ada.execute, f"{create}; COMMIT; SELEKT 1") == "42601"
+        assert sqlstate_of(ada.execute, f"{create}; DROP COLLECTION b; COMMIT") == "42704"
         assert sqlstate_of(ada.execute, f"{create}; BEGIN; ROLLBACK") == "0A000"
-        assert sqlstate_of(ada.execute, f"BEGIN; COMMIT; {create}; SELEKT 1") == "42601"
+        assert sqlstate_of(ada.execute, f"BEGIN; COMMIT; {create}; DROP COLLECTION b") == "42704"
         assert ada.execute(names).fetchall() == []
         ada.execute(f"{create}; COMMIT; BEGIN; DROP COLLECTION a; ROLLBACK")
         assert ada.execute(names).fetchall() == [("a",)]
