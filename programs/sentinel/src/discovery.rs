@@ -1,13 +1,26 @@
 //! `SENTINEL`, `INFO` and `ROLE`. Field names are Sentinel's, and all values are strings.
 
+use std::time::Instant;
+
 use crate::address::Address;
 use crate::resp::{Reply, arity_error, array, keyword, map, quoted, status, string};
 use crate::topology::{Group, Instance, Topology, View};
 
 /// The Redis version whose protocol is served. Clients select features by this number.
 pub const REDIS_VERSION: &str = "7.2.0";
-const SUBCOMMANDS: [&str; 7] =
-    ["MASTERS", "MASTER", "GET-MASTER-ADDR-BY-NAME", "REPLICAS", "SLAVES", "SENTINELS", "CKQUORUM"];
+const SUBCOMMANDS: [&str; 8] = [
+    "MASTERS",
+    "MASTER",
+    "GET-MASTER-ADDR-BY-NAME",
+    "REPLICAS",
+    "SLAVES",
+    "SENTINELS",
+    "CKQUORUM",
+    "MYID",
+];
+/// Redis prefers the lowest priority and Tenure the highest, so one is this number divided by the
+/// other, as in the module.
+const PRIORITY_PRODUCT: u32 = 10_000;
 /// After `LOADING`, redis-py asks its next Sentinel. After `ERR`, it would give up.
 const UNCONFIRMED: &str =
     "LOADING this member reaches neither a quorum nor the primary; ask another Sentinel";
@@ -28,6 +41,8 @@ pub struct Discovery<'a> {
     pub view: &'a View,
     /// The other members that serve discovery.
     pub sentinels: &'a [Address],
+    /// This member's node ID.
+    pub node: &'a str,
 }
 
 impl Discovery<'_> {
@@ -61,12 +76,10 @@ impl Discovery<'_> {
                 Ok(array(group.replicas.iter().map(|instance| replica(instance, group))))
             }
             ("SENTINELS", [name]) => {
-                self.group(name)?;
-                Ok(array(self.sentinels.iter().map(|address| {
-                    let name = address.to_string();
-                    map(common_fields(name.as_bytes(), address, &name, "sentinel"))
-                })))
+                let group = self.group(name)?;
+                Ok(array(self.sentinels.iter().map(|address| sentinel(address, group))))
             }
+            ("MYID", []) => Ok(string(self.node)),
             ("CKQUORUM", [name]) => match &self.view.outage {
                 Some(cause) => Err(format!("NOQUORUM no failover is possible: {cause}")),
                 None => self
@@ -109,13 +122,16 @@ impl Discovery<'_> {
         if is_wanted("SERVER") {
             parts.push(format!(
                 "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\n\
-                 tenure_version:{}\r\n",
+                 run_id:{}\r\ntenure_version:{}\r\n",
+                self.node,
                 env!("CARGO_PKG_VERSION")
             ));
         }
         if is_wanted("SENTINEL") {
             let mut text = format!(
-                "# Sentinel\r\ntenure_stale:{}\r\nsentinel_masters:{}\r\n",
+                "# Sentinel\r\ntenure_stale:{}\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n\
+                 sentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n\
+                 sentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n",
                 u8::from(self.view.outage.is_some()),
                 self.primaries().count()
             );
@@ -155,43 +171,89 @@ impl Discovery<'_> {
     fn primary(&self, name: &[u8], group: &Group) -> Option<Reply> {
         let primary = group.primary.as_ref()?;
         let flags = if primary.is_down { "s_down,o_down,master" } else { "master" };
-        let mut fields = common_fields(name, &primary.address, &primary.node, flags);
+        let mut fields = server_fields(name, primary, group, flags, "master");
+        let sentinels = self.sentinels.len() + 1;
+        fields.extend(primary.since.down.map(|since| ("o-down-time", elapsed_ms(Some(since)))));
         fields.extend([
-            ("role-reported", string("master")),
-            ("config-epoch", string(group.epoch.to_string())),
-            ("num-slaves", string(group.replicas.len().to_string())),
-            ("num-other-sentinels", string(self.sentinels.len().to_string())),
+            ("config-epoch", number(group.epoch)),
+            ("num-slaves", number(group.replicas.len())),
+            ("num-other-sentinels", number(self.sentinels.len())),
+            ("quorum", number(sentinels / 2 + 1)),
+            ("failover-timeout", number(group.switchover_timeout.as_millis())),
+            // All replicas follow a new primary at once.
+            ("parallel-syncs", number(group.replicas.len().max(1))),
         ]);
         Some(map(fields))
     }
 }
 
+type Fields = Vec<(&'static str, Reply)>;
+
 fn replica(replica: &Instance, group: &Group) -> Reply {
-    let Instance { address, node, .. } = replica;
     let flags = if replica.is_down { "s_down,slave" } else { "slave" };
-    let link = if replica.is_down || replica.is_link_down { "err" } else { "ok" };
     let primary = group.primary.as_ref().map(|primary| &primary.address);
-    let mut fields = common_fields(address.to_string().as_bytes(), address, node, flags);
+    let priority = PRIORITY_PRODUCT.checked_div(replica.priority).map_or(0, |p| p.max(1));
+    let name = replica.address.to_string();
+    let mut fields = server_fields(name.as_bytes(), replica, group, flags, "slave");
     fields.extend([
-        ("role-reported", string("slave")),
-        ("master-link-status", string(link)),
+        ("master-link-down-time", elapsed_ms(replica.since.link_down)),
+        ("master-link-status", string(if replica.has_link() { "ok" } else { "err" })),
         ("master-host", string(primary.map_or("?", |primary| &primary.host))),
-        ("master-port", string(primary.map_or(0, |primary| primary.port).to_string())),
+        ("master-port", number(primary.map_or(0, |primary| primary.port))),
+        ("slave-priority", number(priority)),
+        ("slave-repl-offset", number(replica.offset)),
+        ("replica-announced", number(1)),
     ]);
     map(fields)
 }
 
-fn common_fields(
-    name: &[u8],
-    address: &Address,
-    id: &str,
-    flags: &str,
-) -> Vec<(&'static str, Reply)> {
-    vec![
+fn sentinel(address: &Address, group: &Group) -> Reply {
+    let name = address.to_string();
+    let instance = Instance::at(&name, address.clone());
+    let mut fields = common_fields(name.as_bytes(), &instance, group, "sentinel");
+    fields.extend([
+        ("last-hello-message", number(0)),
+        ("voted-leader", string("?")),
+        ("voted-leader-epoch", number(0)),
+    ]);
+    map(fields)
+}
+
+fn server_fields(name: &[u8], server: &Instance, group: &Group, flags: &str, role: &str) -> Fields {
+    let mut fields = common_fields(name, server, group, flags);
+    fields.extend([
+        ("info-refresh", elapsed_ms(server.since.down)),
+        ("role-reported", string(role)),
+        ("role-reported-time", elapsed_ms(server.since.role)),
+    ]);
+    fields
+}
+
+/// A member sends no pings, so it counts a server as answering them for as long as that is up.
+fn common_fields(name: &[u8], instance: &Instance, group: &Group, flags: &str) -> Fields {
+    let down_ms = || elapsed_ms(instance.since.down);
+    let mut fields = vec![
         ("name", string(name)),
-        ("ip", string(&address.host)),
-        ("port", string(address.port.to_string())),
-        ("runid", string(id)),
+        ("ip", string(&instance.address.host)),
+        ("port", number(instance.address.port)),
+        ("runid", string(&instance.node)),
         ("flags", string(flags)),
-    ]
+        ("link-pending-commands", number(0)),
+        ("link-refcount", number(1)),
+        ("last-ping-sent", down_ms()),
+        ("last-ok-ping-reply", down_ms()),
+        ("last-ping-reply", down_ms()),
+        ("down-after-milliseconds", number(group.lease_ttl.as_millis())),
+    ];
+    // rueidis looks for this field, and not for the flag.
+    fields.extend(instance.is_down.then(|| ("s-down-time", down_ms())));
+    fields
+}
+
+fn number(value: impl ToString) -> Reply {
+    string(value.to_string())
+}
+
+fn elapsed_ms(since: Option<Instant>) -> Reply {
+    number(since.map_or(0, |since| since.elapsed().as_millis()))
 }

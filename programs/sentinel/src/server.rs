@@ -83,6 +83,8 @@ struct Shared {
     view: watch::Receiver<Arc<View>>,
     events: broadcast::Sender<Arc<[Event]>>,
     sentinels: Vec<Address>,
+    /// The member's node ID, which is known once the server starts.
+    node: String,
     passwords: Option<watch::Receiver<Passwords>>,
     tls: Option<watch::Receiver<ListenerCertificate>>,
 }
@@ -114,7 +116,8 @@ impl Server {
         let outage = Some("the cluster has not responded yet".to_owned());
         let (view, receiver) = watch::channel(Arc::new(View { topology: None, outage }));
         let events = broadcast::Sender::new(MAX_PENDING_CHANGES);
-        let shared = Shared { view: receiver, events, sentinels, passwords, tls };
+        let shared =
+            Shared { view: receiver, events, sentinels, node: String::new(), passwords, tls };
         Ok(Server { address, access, clients: Clients::within_descriptor_limit(), view, shared })
     }
 
@@ -126,7 +129,8 @@ impl Server {
     /// requires authentication.
     pub fn start(self, node: &Node) -> Result<(), String> {
         self.check_exposure(node)?;
-        let Server { address, clients, view, shared, .. } = self;
+        let Server { address, clients, view, mut shared, .. } = self;
+        shared.node = node.id().to_string();
         if let Some(tls) = shared.tls.clone() {
             spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry))?;
         }
@@ -303,7 +307,10 @@ impl Shared {
             }
             let replies = {
                 let view = Arc::clone(&self.view.borrow());
-                session.execute(&request, Discovery { view: &view, sentinels: &self.sentinels })
+                session.execute(
+                    &request,
+                    Discovery { view: &view, sentinels: &self.sentinels, node: &self.node },
+                )
             };
             if std::mem::take(&mut session.has_wrong_password) {
                 record_wrong_password();

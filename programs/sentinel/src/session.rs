@@ -17,11 +17,23 @@ const NO_AUTH: &str = "NOAUTH Authentication required.";
 const SUBSCRIBER_COMMANDS: [&str; 7] =
     ["SUBSCRIBE", "PSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "PING", "QUIT", "RESET"];
 
+/// The value of `CLIENT REPLY`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Replies {
+    #[default]
+    On,
+    Off,
+    SkipNext,
+}
+
 #[derive(Default)]
 pub struct Session {
     id: i64,
     passwords: Option<Passwords>,
     name: Option<Vec<u8>>,
+    replies: Replies,
+    /// Whether `CLIENT TRACKING` is on. A Sentinel has no keys, so it has nothing to invalidate.
+    is_tracking: bool,
     pub protocol: Protocol,
     pub subscriptions: Subscriptions,
     pub is_authenticated: bool,
@@ -38,8 +50,15 @@ impl Session {
     /// Executes a request, and returns its replies.
     pub fn execute(&mut self, request: &[Vec<u8>], discovery: Discovery<'_>) -> Vec<Reply> {
         let Some((command, arguments)) = request.split_first() else { return Vec::new() };
-        self.dispatch(&keyword(command), arguments, discovery)
-            .unwrap_or_else(|message| vec![error(&message)])
+        let is_skipped = self.replies == Replies::SkipNext;
+        if is_skipped {
+            self.replies = Replies::On;
+        }
+        let replies = self.dispatch(&keyword(command), arguments, discovery);
+        if is_skipped || self.replies != Replies::On {
+            return Vec::new();
+        }
+        replies.unwrap_or_else(|message| vec![error(&message)])
     }
 
     fn dispatch(
@@ -155,17 +174,47 @@ impl Session {
     }
 
     fn client(&mut self, subcommand: &[u8], arguments: &[Vec<u8>]) -> Result<Reply, String> {
-        match (keyword(subcommand).as_str(), arguments) {
-            ("ID", []) => Ok(integer(self.id)),
-            ("GETNAME", []) => Ok(self.name.as_ref().map_or(Reply::Null, string)),
-            ("SETNAME", [name]) => self.set_name(name).map(|()| status("OK")),
-            ("SETINFO", [_, _]) => Ok(status("OK")),
-            _ => Err(format!(
-                "ERR unknown subcommand or wrong number of arguments for {}; this Sentinel \
-                 supports CLIENT ID, GETNAME, SETNAME and SETINFO",
-                quoted(subcommand)
-            )),
+        let first = arguments.first().map(|word| keyword(word)).unwrap_or_default();
+        let redirect = integer(if self.is_tracking { 0 } else { -1 });
+        match (keyword(subcommand).as_str(), first.as_str(), arguments) {
+            ("ID", _, []) => return Ok(integer(self.id)),
+            ("GETNAME", _, []) => return Ok(self.name.as_ref().map_or(Reply::Null, string)),
+            ("INFO", _, []) => {
+                let name = self.name.as_deref().unwrap_or_default().escape_ascii();
+                let protocol = self.protocol as i64;
+                return Ok(string(format!("id={} name={name} db=0 resp={protocol}\n", self.id)));
+            }
+            ("GETREDIR", _, []) => return Ok(redirect),
+            ("TRACKINGINFO", _, []) => {
+                let flags = array([string(if self.is_tracking { "on" } else { "off" })]);
+                return Ok(map([
+                    ("flags", flags),
+                    ("redirect", redirect),
+                    ("prefixes", array([])),
+                ]));
+            }
+            ("SETNAME", _, [name]) => self.set_name(name)?,
+            ("TRACKING", "ON" | "OFF", _) => self.is_tracking = first == "ON",
+            ("REPLY", "ON", [_]) => self.replies = Replies::On,
+            ("REPLY", "OFF", [_]) => self.replies = Replies::Off,
+            ("REPLY", "SKIP", [_]) if self.replies == Replies::On => {
+                self.replies = Replies::SkipNext;
+            }
+            // These concern keys, memory limits and redirection, none of which a Sentinel has.
+            // Clients send them to every server, and some give up after an error.
+            ("CACHING", "YES" | "NO", [_])
+            | ("NO-EVICT" | "NO-TOUCH", "ON" | "OFF", [_])
+            | ("CAPA", _, [_, ..])
+            | ("SETINFO", _, [_, _]) => {}
+            _ => {
+                return Err(format!(
+                    "ERR unknown subcommand or wrong arguments for {}; this Sentinel supports only \
+                     the CLIENT commands that concern the caller's own connection",
+                    quoted(subcommand)
+                ));
+            }
         }
+        Ok(status("OK"))
     }
 
     fn set_name(&mut self, name: &[u8]) -> Result<(), String> {

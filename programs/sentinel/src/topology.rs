@@ -1,6 +1,8 @@
 //! The groups as Sentinel clients see them, and the events that announce a change.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use tenure::replication::{GroupPrimary, GroupStatus, ReplicaState, ReplicaStatus};
 
@@ -30,6 +32,8 @@ pub struct Group {
     /// The last known primary. It is down while the group has no primary.
     pub primary: Option<Instance>,
     pub epoch: u64,
+    pub lease_ttl: Duration,
+    pub switchover_timeout: Duration,
     pub replicas: Vec<Instance>,
     /// The servers that are omitted because their address is not `HOST:PORT`.
     pub unlisted: Vec<String>,
@@ -42,6 +46,18 @@ pub struct Instance {
     pub address: Address,
     pub is_down: bool,
     pub is_link_down: bool,
+    pub priority: u32,
+    /// The end of the server's log, or 0 if that is unknown.
+    pub offset: u64,
+    pub since: Since,
+}
+
+/// When this process first saw a server in its current state. See [`Group::dated`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Since {
+    pub role: Option<Instant>,
+    pub down: Option<Instant>,
+    pub link_down: Option<Instant>,
 }
 
 /// A Pub/Sub message.
@@ -54,13 +70,25 @@ pub struct Event {
 impl View {
     /// Returns a group, or an empty one if it is unknown.
     pub fn group(&self, name: &str) -> &Group {
-        static UNKNOWN: Group =
-            Group { primary: None, epoch: 0, replicas: Vec::new(), unlisted: Vec::new() };
+        static UNKNOWN: LazyLock<Group> = LazyLock::new(Group::default);
         self.topology.as_ref().and_then(|groups| groups.get(name)).unwrap_or(&UNKNOWN)
     }
 }
 
 impl Instance {
+    /// Returns a server that is up.
+    pub fn at(node: &str, address: Address) -> Instance {
+        Instance {
+            node: node.to_owned(),
+            address,
+            is_down: false,
+            is_link_down: false,
+            priority: 0,
+            offset: 0,
+            since: Since::default(),
+        }
+    }
+
     fn new(status: &ReplicaStatus) -> Option<Instance> {
         // A lagging replica serves reads, as under Sentinel, but only once it has reached the
         // primary's epoch. A frozen former primary has not, although it may still have a session.
@@ -69,18 +97,40 @@ impl Instance {
         // A primary that serves on promises has no session.
         let is_up = status.state == ReplicaState::Primary || has_data && is_healthy;
         Some(Instance {
-            node: status.node.clone(),
-            address: status.address.parse().ok()?,
             is_down: !is_up,
             is_link_down: status.link_down,
+            priority: status.priority,
+            offset: status.position.map_or(0, |position| position.offset),
+            ..Instance::at(&status.node, status.address.parse().ok()?)
         })
+    }
+
+    /// Returns whether a replica is receiving its primary's log.
+    pub fn has_link(&self) -> bool {
+        !self.is_down && !self.is_link_down
+    }
+
+    /// Sets [`Instance::since`]. `peers` are the servers that had the same role before.
+    fn date(&mut self, peers: &[Instance], now: Instant) {
+        let old = peers.iter().find(|old| old.node == self.node).map(|old| old.since);
+        let old = old.unwrap_or_default();
+        self.since = Since {
+            role: old.role.or(Some(now)),
+            down: self.is_down.then(|| old.down.unwrap_or(now)),
+            link_down: (!self.has_link()).then(|| old.link_down.unwrap_or(now)),
+        };
     }
 }
 
 impl Group {
     /// Returns the group that results from a newer status.
     pub fn updated(&self, status: &GroupStatus) -> Group {
-        let mut group = Group { epoch: status.epoch.unwrap_or(self.epoch), ..Group::default() };
+        let mut group = Group {
+            epoch: status.epoch.unwrap_or(self.epoch),
+            lease_ttl: status.settings.lease_ttl,
+            switchover_timeout: status.settings.switchover_timeout,
+            ..Group::default()
+        };
         for replica in &status.replicas {
             match Instance::new(replica) {
                 None => group.unlisted.push(replica.node.clone()),
@@ -115,6 +165,13 @@ impl Group {
             let primary = Instance { is_down: false, ..self.replicas.remove(index) };
             self.replicas.extend(self.primary.replace(primary));
         }
+        self
+    }
+
+    /// Records `now` as the time of each server's changes since `old`.
+    pub fn dated(mut self, old: &Group, now: Instant) -> Group {
+        self.primary.iter_mut().for_each(|primary| primary.date(old.primary.as_slice(), now));
+        self.replicas.iter_mut().for_each(|replica| replica.date(&old.replicas, now));
         self
     }
 
@@ -188,12 +245,7 @@ mod tests {
     use super::*;
 
     fn group(primary: &str, replica: &str) -> Group {
-        let instance = |node: &str| Instance {
-            node: node.to_owned(),
-            address: format!("{node}:6379").parse().unwrap(),
-            is_down: false,
-            is_link_down: false,
-        };
+        let instance = |node: &str| Instance::at(node, format!("{node}:6379").parse().unwrap());
         let replicas = vec![instance(replica)];
         Group { primary: Some(instance(primary)), replicas, ..Group::default() }
     }

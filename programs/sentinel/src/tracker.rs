@@ -1,7 +1,7 @@
 //! Follows the cluster's groups, and publishes each change.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tenure::base::Status;
 use tenure::replication::{GroupStatus, Groups, Shards, SurveyedGroup};
@@ -76,6 +76,12 @@ impl Tracker {
         topology: Topology,
         outage: Option<String>,
     ) {
+        let now = Instant::now();
+        let date = |(name, group): (String, Group)| {
+            let group = group.dated(old.group(&name), now);
+            (name, group)
+        };
+        let topology: Topology = topology.into_iter().map(date).collect();
         for (name, group) in &topology {
             log_change(name, old.group(name), group);
         }
@@ -96,7 +102,10 @@ fn log_change(name: &str, old: &Group, new: &Group) {
              server option `address`"
         );
     }
-    match new.primary.as_ref().filter(|_| new.primary != old.primary) {
+    let state = |group: &Group| {
+        group.primary.as_ref().map(|primary| (primary.address.clone(), primary.is_down))
+    };
+    match new.primary.as_ref().filter(|_| state(new) != state(old)) {
         Some(primary) if primary.is_down => tracing::info!("group {name}: no primary"),
         Some(primary) => {
             tracing::info!("group {name}: primary {} at {}", primary.node, primary.address);

@@ -14,6 +14,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "HELLO 3 AUTH default secret SETNAME app\nCLIENT GETNAME\nSENTINEL MASTERS\nRESET\n",
         "AUTH secret\nSENTINEL MASTER g\nSENTINEL REPLICAS g\nSENTINEL SENTINELS g\nROLE\n",
         "SENTINEL GET-MASTER-ADDR-BY-NAME g\nINFO sentinel\nECHO \"a b\"\nCLIENT ID\nQUIT\n",
+        "CLIENT TRACKING ON OPTIN\nCLIENT REPLY SKIP\nCLIENT TRACKINGINFO\nCLIENT INFO\n",
         "SUBSCRIBE +switch-master\nPSUBSCRIBE [-+]sdown *s?[^a-c]*\nPING\nPUNSUBSCRIBE\n",
     ];
     let as_arrays = |script: &str| {
@@ -26,10 +27,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
 /// Executes `input` as the bytes of a connection, with and without a password.
 pub fn run(mut input: &[u8]) {
     let address = "[::1]:6379".parse().unwrap();
-    let server = Instance { node: "a".to_owned(), address, is_down: false, is_link_down: false };
+    let server = Instance::at("a", address);
     let sentinels = [server.address.clone()];
     let group = Group { primary: Some(server.clone()), replicas: vec![server], ..Group::default() };
     let view = View { topology: Some([("g".to_owned(), group)].into()), outage: None };
+    let discovery = Discovery { view: &view, sentinels: &sentinels, node: "m" };
     let mut sessions = [Session::new(1, None), Session::new(2, Some([b"secret".to_vec()].into()))];
     loop {
         let (request, length) = match resp::decode(input) {
@@ -43,8 +45,7 @@ pub fn run(mut input: &[u8]) {
         }
         input = &input[length..];
         for session in &mut sessions {
-            for reply in session.execute(&request, Discovery { view: &view, sentinels: &sentinels })
-            {
+            for reply in session.execute(&request, discovery) {
                 assert_one_frame(reply, session.protocol);
             }
         }
