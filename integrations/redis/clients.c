@@ -12,7 +12,7 @@
 #define FEW_CLIENTS 100
 #define LIST_INTERVAL_US 2000000
 
-static long long rejected_writes;
+static long long rejected_writes, error_replies;
 static uint64_t listed_at_us;
 // RedisModule_CommandFilterGetClientId(), or NULL before Redis 7.2.
 static unsigned long long (*client_of_command)(RedisModuleCommandFilterCtx*);
@@ -81,30 +81,62 @@ static bool is_active(RedisModuleCtx* ctx, const char* line) {
   return !has_flag(line, 'M') && atoi(field(line, " idle=")) <= 1;
 }
 
-static bool may_have_written(RedisModuleCtx* ctx, const char* line) {
-  if (!is_active(ctx, line)) return false;
-  const char* name = field(line, " cmd=");
-  RedisModuleCallReply* reply =
-      RedisModule_Call(ctx, "COMMAND", "cb", "INFO", name, strcspn(name, " "));
-  if (!reply) return false;  // COMMAND is renamed.
+// Returns the encoded reply of COMMAND INFO, which the caller frees, or NULL if COMMAND is renamed.
+static char* command_info(RedisModuleCtx* ctx, const char* name, size_t name_length) {
+  RedisModuleCallReply* reply = RedisModule_Call(ctx, "COMMAND", "cb", "INFO", name, name_length);
+  if (!reply) return NULL;
   size_t length;
   const char* encoded = RedisModule_CallReplyProto(reply, &length);
   char* info = strndup(encoded, length);
+  RedisModule_FreeCallReply(reply);
+  return info;
+}
+
+static bool may_have_written(RedisModuleCtx* ctx, const char* line) {
+  if (!is_active(ctx, line)) return false;
+  const char* name = field(line, " cmd=");
+  char* info = command_info(ctx, name, strcspn(name, " "));
+  if (!info) return false;
   // A script or transaction may be a read, so it counts only if it has run in this iteration.
   const bool is_compound = strstr(info, "@scripting") || strstr(info, "@transaction");
   const bool may_write =
       strstr(info, "@write") || (is_compound && has_reply(line) && !strstr(info, "_ro\r\n"));
   free(info);
-  RedisModule_FreeCallReply(reply);
   return may_write;
 }
 
+// Returns how often the server has refused to run a write or a script, for any reason. If INFO is
+// renamed, returns `errors`, the number of all errors.
+static long long count_refused_commands(RedisModuleCtx* ctx, long long errors) {
+  RedisModuleCallReply* reply = RedisModule_Call(ctx, "INFO", "c", "commandstats");
+  if (!reply) return errors;
+  char *text = reply_text(reply), *rest;
+  long long count = 0;
+  for (char* line = strtok_r(text, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
+    const long long refused = strstr(line, "cmdstat_") ? atoll(field(line, "rejected_calls=")) : 0;
+    if (refused == 0) continue;
+    const char* name = field(line, "cmdstat_");
+    char* info = command_info(ctx, name, strcspn(name, ":"));
+    if (!info || strstr(info, "@write") || strstr(info, "@scripting")) count += refused;
+    free(info);
+  }
+  free(text);
+  RedisModule_FreeCallReply(reply);
+  return count;
+}
+
+// Redis 7.4 and later stop counting errors by type once scripts have returned 128 types. The
+// statistics of the commands never stop, but are slow, so they are read only after an error.
 static long long count_rejected_writes(RedisModuleCtx* ctx) {
   RedisModuleServerInfoData* info = RedisModule_GetServerInfo(ctx, "errorstats");
+  const bool is_counting = !RedisModule_ServerInfoGetFieldC(info, "errorstat_ERRORSTATS_DISABLED");
   const char* text = RedisModule_ServerInfoGetFieldC(info, "errorstat_READONLY");
   const long long count = text ? atoll(field(text, "count=")) : 0;
   RedisModule_FreeServerInfo(ctx, info);
-  return count;
+  if (is_counting) return count;
+  const long long previous = error_replies;
+  error_replies = server_info_number(ctx, "stats", "total_error_replies");
+  return error_replies == previous ? rejected_writes : count_refused_commands(ctx, error_replies);
 }
 
 static bool may_list_senders(RedisModuleCtx* ctx) {

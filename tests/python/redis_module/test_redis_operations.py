@@ -103,6 +103,27 @@ def test_replica_disconnects_a_writer_and_keeps_its_readers(start_group, command
         assert reader.read_response() == "v"
 
 
+def test_writer_is_disconnected_without_error_statistics(start_group):
+    """Redis 7.4 stops counting errors by type after 128 types."""
+    group = start_group()
+    address = group.address(group.others(group.wait_converged())[0])
+    with connect(address) as reader:
+        failing = [
+            ("EVAL", f"return redis.error_reply('order{n} is locked')", 0) for n in range(130)
+        ]
+        for command in [*failing, ("GET",)]:
+            reader.send_command(*command)
+            with pytest.raises(redis.ResponseError):
+                reader.read_response()
+        for write in b"SET k v\r\n", b"EVAL \"redis.call('SET','k','v')\" 0\r\n":
+            with connect(address) as writer:
+                writer.send_packed_command([write])
+                with writer._sock.makefile("rb") as replies:
+                    assert b"READONLY" in replies.read()
+        reader.send_command("PING")
+        assert reader.read_response() == "PONG"
+
+
 def test_replica_disconnects_a_writer_whose_last_command_is_a_read(start_group):
     group = start_group()
     address = group.address(group.others(group.wait_converged())[0])
