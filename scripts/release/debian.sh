@@ -49,7 +49,8 @@ build() {
   local tree=$work/$1
   add_documents "$1"
   mkdir -p "$tree/DEBIAN"
-  (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+  (cd "$tree" && find -- * -type f ! -path 'DEBIAN/*' -print0 | sort -z |
+    xargs -0 md5sum >DEBIAN/md5sums)
   cat >"$tree/DEBIAN/control" <<EOF
 Package: $1
 Source: tenure
@@ -78,6 +79,13 @@ mkdir "$work/$runtime/DEBIAN"
 echo "libtenure $abi $runtime (>= $VERSION)" >"$work/$runtime/DEBIAN/shlibs"
 echo "activate-noawait ldconfig" >"$work/$runtime/DEBIAN/triggers"
 build "$runtime" libs same "$system_libraries" "shared library" "the shared library"
+
+# The examples have the units too, but minimal images drop everything in /usr/share/doc.
+units=lib/systemd/system
+install -D -m 644 -t "$work/tenure/$units" deploy/tenure@.service
+for file in deploy/redis/*/*; do
+  install -D -m 644 "$file" "$work/tenure-redis/$units/${file#deploy/redis/}"
+done
 
 move_into tenure-redis "$libdir/tenure" usr/share/doc/tenure-redis
 build tenure-redis database same "libc6 (>= 2.17), $runtime (= $version)" "Redis module" \
