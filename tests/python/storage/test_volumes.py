@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import tempfile
 from pathlib import Path
 
@@ -154,3 +155,19 @@ def test_file_that_other_users_can_access_is_rejected(root, run_node, setting, m
         assert result["drain"] == 403
     else:
         assert f"cannot use {files[setting]}: other users have access" in result["error"]
+
+
+@pytest.mark.parametrize("is_directory_fixed", [False, True])
+def test_error_names_the_owner_of_a_directory_that_root_has_written(
+    root, run_node, is_directory_fixed
+):
+    (parent := root / "state").mkdir()
+    os.chown(parent, USER, USER)
+    settings = {"data_dir": parent / "a", **member_settings()}
+    assert "token" in run_node(user=0, **settings)
+    if is_directory_fixed:
+        os.chown(parent / "a", USER, USER)
+    cause, remedy = run_node(**settings)["error"].split("; run ")
+    assert "is owned by root" in cause
+    subprocess.run(remedy.split()[:4], check=True)
+    assert "token" in run_node(**settings)
