@@ -12,13 +12,13 @@ use prometheus_client::registry::Registry;
 use super::access::Audience;
 use crate::base::histogram::DurationSummary;
 use crate::base::platform;
-use crate::gate::GatePhase;
+use crate::gate::{DenialReason, GatePhase};
 use crate::node::gate::group_of_gate;
 use crate::node::reports::reported::{ReportedGate, ReportedNode, ReportedStatus};
-use crate::node::{ClusterRole, EngineKind, Node, NodeMetrics, RaftMetrics};
+use crate::node::{ClusterRole, EngineKind, LossReason, Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::status;
-use crate::status::alerts::RULES;
+use crate::status::alerts::{RULES, is_confirmed};
 use crate::status::view::StatusView;
 use crate::status::{GroupHistory, NodeCallbackError};
 
@@ -240,9 +240,11 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
         "Latency of this process's blocking lock acquisitions.",
         Some(node_metrics.acquires),
     );
-    let lost =
-        node_metrics.lost.into_iter().map(|(reason, n)| (vec![("reason", reason.to_owned())], n));
-    table.counters("locks_lost", "Number of locks lost by this process.", lost.collect());
+    // Prometheus misses the first increase of a counter that appears only with it.
+    let lost = LossReason::ALL
+        .map(LossReason::as_str)
+        .map(|reason| (reason.to_owned(), node_metrics.lost.get(reason).copied().unwrap_or(0)));
+    table.counters("locks_lost", "Number of locks lost by this process.", labeled("reason", lost));
     table.gauge(
         "last_token",
         "Last fencing token issued. Retain it for disaster recovery: see first_token.",
@@ -283,8 +285,9 @@ fn process_table() -> MetricTable {
 }
 
 fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
+    let alerts = Vec::from_iter(cluster.alerts.iter().filter(|alert| is_confirmed(cluster, alert)));
     let by_rule = RULES.iter().map(|rule| {
-        let active = cluster.alerts.iter().filter(|alert| alert.id == rule.id);
+        let active = alerts.iter().filter(|alert| alert.id == rule.id);
         (rule.id.to_owned(), active.map(|alert| alert.count).sum::<usize>() as f64)
     });
     table.gauges(
@@ -293,7 +296,7 @@ fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
         labeled("id", by_rule),
     );
     let mut active = BTreeMap::new();
-    for alert in &cluster.alerts {
+    for alert in alerts {
         let node = alert.node.as_deref().unwrap_or_default();
         let subject = alert.subject.as_deref().unwrap_or_default();
         let labels = [("id", alert.id), ("node", node), ("subject", subject)];
@@ -458,8 +461,9 @@ fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
         each(|gate| gate.min_remaining.map(|time| time.as_secs_f64())),
     );
     let rejected = gates.iter().flat_map(|gate| {
-        gate.rejected.iter().map(move |(reason, count)| {
-            (vec![("gate", gate.name.clone()), ("reason", reason.name().to_owned())], *count)
+        DenialReason::ALL.map(|reason| {
+            let count = gate.rejected.iter().find(|(why, _)| *why == reason).map_or(0, |(_, n)| *n);
+            (vec![("gate", gate.name.clone()), ("reason", reason.name().to_owned())], count)
         })
     });
     table.counters("gate_rejected", "Number of rejected writes.", rejected.collect());

@@ -93,6 +93,7 @@ impl<'a> OpsRequest<'a> {
             "/health/drain" => vec!["timeout"],
             "/status" => vec!["cluster"],
             "/status/locks" => vec!["prefix", "limit"],
+            "/status/search" => vec!["text"],
             // Load balancers and scrapers add parameters of their own, which must not fail a probe.
             _ => return None,
         };
@@ -202,6 +203,10 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
                 Err(_) => OpsResponse::text(400, "limit: expected a number of locks"),
             }
         }
+        "/status/search" => {
+            let text = request.parameter("text").unwrap_or_default().into_owned();
+            serve(node, &Resource::Search { text })
+        }
         _ => match path.strip_prefix("/health/").and_then(|probe| probe.split_once('/')) {
             Some(("gate", name)) => health::gate(node, &decoded(name)),
             Some(("primary", group)) => health::primary(node, &decoded(group)),
@@ -216,6 +221,7 @@ fn serve(node: &Node, resource: &Resource) -> OpsResponse {
         Resource::Metrics { open_metrics, audience } => metrics_page(node, open_metrics, audience),
         Resource::Status { whole_cluster } => json(&*status::view(node, whole_cluster)),
         Resource::Locks { ref prefix, limit } => locks(node, prefix, limit),
+        Resource::Search { ref text } => json(&status::search(node, text)),
     })
 }
 
@@ -239,7 +245,9 @@ fn metrics_page(node: &Node, open_metrics: bool, audience: Audience) -> OpsRespo
 /// Serves up to `limit` locks whose names start with `prefix`.
 fn locks(node: &Node, prefix: &str, limit: usize) -> OpsResponse {
     match status::locks(node, prefix, limit) {
-        Ok(locks) => json(&serde_json::json!({"schema": SCHEMA, "locks": locks})),
+        Ok(status::Matches { rows, truncated }) => {
+            json(&serde_json::json!({"schema": SCHEMA, "locks": rows, "truncated": truncated}))
+        }
         Err(error) => json(&serde_json::json!({"schema": SCHEMA, "error": error.message()})),
     }
 }

@@ -16,6 +16,7 @@ pub(super) enum Resource {
     Metrics { open_metrics: bool, audience: Audience },
     Status { whole_cluster: bool },
     Locks { prefix: String, limit: usize },
+    Search { text: String },
 }
 
 /// The responses that are being computed.

@@ -38,6 +38,21 @@ pub enum LossReason {
 }
 
 impl LossReason {
+    /// Every reason.
+    pub const ALL: [LossReason; 11] = [
+        LossReason::Expired,
+        LossReason::SessionExpired,
+        LossReason::Forced,
+        LossReason::Closed,
+        LossReason::Poisoned,
+        LossReason::Revoked,
+        LossReason::Superseded,
+        LossReason::NodeLost,
+        LossReason::Clock,
+        LossReason::Forked,
+        LossReason::Restored,
+    ];
+
     /// Returns the name used in logs and status output.
     pub fn as_str(self) -> &'static str {
         match self {

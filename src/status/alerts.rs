@@ -57,7 +57,10 @@ pub struct Alert {
     pub title: String,
     /// Explanation and remedy.
     pub text: String,
-    /// When the alert was first seen, in Unix milliseconds.
+    /// When the outage began or the last run failed, in Unix milliseconds, if the ledger knows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<u64>,
+    /// When this process first saw the alert, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
     /// The suggested fix: a complete command or a setting change.
@@ -166,6 +169,7 @@ impl AlertRule {
         let alert = |finding: Finding, count| Alert {
             id: self.id,
             level: self.level,
+            began_ms: finding.subject.as_ref().and_then(|name| began_ms(status, self.id, name)),
             title: finding.title,
             text: finding.text,
             since: None,
@@ -185,6 +189,35 @@ impl AlertRule {
             alerts.push(alert(Finding { title, text, ..Finding::default() }, omitted));
         }
         alerts
+    }
+}
+
+fn began_ms(status: &StatusView, rule: &str, subject: &str) -> Option<u64> {
+    match rule {
+        "group_no_primary" | "group_primary_failing" => {
+            let current = status.group_histories.get(subject)?.timeline.last()?;
+            current.primary.is_none().then_some(current.from_ms)
+        }
+        "schedule_failed" => schedule_alerts::failed_at_ms(status, subject),
+        _ => None,
+    }
+}
+
+/// Returns whether an alert holds for the cluster, and not only for this process's connections to
+/// it. Every scraped process can page an operator, so the metrics have only such alerts.
+pub fn is_confirmed(status: &StatusView, alert: &Alert) -> bool {
+    let failed = status.members.iter().filter(|member| {
+        matches!(member.state_at_leader, MemberHealth::Unreachable | MemberHealth::Lagging)
+    });
+    match alert.id {
+        "member_unreachable" => {
+            failed.map(|member| &member.name).any(|name| Some(name) == alert.node.as_ref())
+        }
+        "no_fault_tolerance" => {
+            let VoterCounts { total, quorum, .. } = voter_counts(status);
+            total - failed.filter(|member| member.role != MemberRole::Learner).count() <= quorum
+        }
+        _ => true,
     }
 }
 
@@ -493,7 +526,7 @@ mod tests {
     }
 
     fn add_job_problem(status: &mut StatusView, kind: ProblemKind) {
-        let problem = ScheduleProblem { target: None, kind, reason: "a reason".to_owned() };
+        let problem = ScheduleProblem::new("", kind, "a reason".to_owned());
         status.schedule_problems.insert("nightly".to_owned(), vec![problem]);
     }
 

@@ -18,17 +18,22 @@ fn doctor(member: &MemberRow) -> String {
     }
 }
 
+/// Says why a node that responds is waiting to join the cluster, in a status without a leader.
+pub(super) fn waiting_to_join(status: &StatusView) -> Option<String> {
+    // Without a leader, a responding member has an `error` only while it is waiting.
+    let mut responded = status.members.iter().filter(|member| member.round_trip.is_some());
+    let (name, reason) =
+        responded.find_map(|member| Some((&member.name, member.error.as_ref()?)))?;
+    Some(format!("{} is not a member yet: {reason}.", escaped(name)))
+}
+
 pub(super) fn no_quorum(status: &StatusView) -> Vec<Finding> {
     if status.leader.is_some() || !status.is_cluster() {
         return Vec::new();
     }
     let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
-    // There is no leader. Without a leader, a responding member has an `error` only while the
-    // member is waiting to join the cluster.
-    let mut responded = status.members.iter().filter(|member| member.round_trip.is_some());
-    let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
-    let (title, text) = if let Some((name, reason)) = waiting {
-        ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
+    let (title, text) = if let Some(text) = waiting_to_join(status) {
+        ("No leader".to_owned(), text)
     } else if status.whole_cluster && responding == 0 {
         let errors = Vec::from_iter(status.members.iter().filter_map(|m| m.error.as_deref()));
         let causes = if errors.is_empty() { "no response".to_owned() } else { errors.join("; ") };

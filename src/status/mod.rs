@@ -16,17 +16,20 @@ mod member_alerts;
 mod overview;
 mod reader;
 mod schedule_alerts;
+mod search;
 mod summary;
+mod ticks;
 mod timeline;
 pub mod view;
 
 pub use self::format::format_duration;
-pub(crate) use self::overview::next_ticks;
 pub use self::overview::{
     BusyLock, GroupOverview, LedgerOverview, NodeCallbackError, ReplicationOverview,
     ScheduleOverview,
 };
 pub(crate) use self::reader::LevelReader;
+pub use self::search::{Matches, SearchResults, locks, search};
+pub(crate) use self::ticks::next_tick;
 pub use self::timeline::{GroupHistory, TimelineSpan};
 pub use crate::node::ledger_events::{LedgerEvent, LedgerEventKind, LedgerEvents};
 
@@ -37,13 +40,13 @@ use std::time::Duration;
 use self::events::EventLine;
 use self::format::shell_quote;
 use self::view::{
-    CountsRow, GateRow, LastKnownGroups, LockRow, MemberRole, MemberRow, MigrationRow, NextTicks,
+    CountsRow, GateRow, HolderRow, LastKnownGroups, LockRow, MemberRole, MemberRow, MigrationRow,
     RunRow, SCHEMA, ScheduleRow, ScheduleScope, ShardMap, StatusView, WaiterRow,
 };
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
-use crate::base::{CollectTree, Config, Error, Result, Status};
+use crate::base::{CollectTree, Config, Result};
 use crate::gate::GatePhase;
 use crate::node::gate::group_of_gate;
 use crate::node::reports::report::MemberReportResult;
@@ -58,18 +61,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const CACHE_TTL_MS: u64 = 250;
 /// Maximum number of locks in a status.
 const LOCKS_SHOWN: usize = 50;
-/// Maximum number of locks in a search result.
-const LOCKS_MAX: usize = 1_000;
-/// Maximum number of waiters listed per lock.
-const WAITERS_SHOWN: usize = 100;
+/// Maximum number of holders, and of waiters, listed per lock.
+const CONTENDERS_SHOWN: usize = 100;
 /// Maximum number of events in a status.
 const EVENTS_SHOWN: usize = 30;
-/// A schedule with more ticks (scheduled times) per day than this is shown with its interval
-/// instead of a list of times.
-const TICKS_SHOWN: usize = 48;
 /// A migration is reported as stuck after this long without progress.
 const STALL_THRESHOLD: Duration = Duration::from_secs(60);
-const DAY_MS: i64 = 86_400_000;
 
 /// State carried over from earlier status requests.
 #[derive(Default)]
@@ -89,18 +86,6 @@ struct StatusHistory {
 struct StatusCache {
     own: Mutex<StatusHistory>,
     cluster: Mutex<StatusHistory>,
-}
-
-/// Returns up to `limit` locks whose names start with `prefix`, longest wait queue first.
-///
-/// # Errors
-/// [`Status::Unavailable`] if no leader is known; the common errors.
-pub fn locks(node: &Node, prefix: &str, limit: usize) -> Result<Vec<LockRow>> {
-    if view(node, true).leader.is_none() {
-        let text = "cannot list the locks: no leader is known, so the local replica may be stale";
-        return Err(Error::new(Status::Unavailable, text));
-    }
-    Ok(node.busiest_locks(prefix.as_bytes(), limit.min(LOCKS_MAX))?.iter().map(lock_row).collect())
 }
 
 /// Returns the status of this process or, if `whole_cluster` is set, of all members. Waits up to
@@ -252,7 +237,8 @@ fn from_reports(
     }
     let mut gates = gate_rows(own, &reports, &members, history);
     let group_gates = gates::take_group_gates(&mut gates);
-    let gates = gates::merge(gates, ledger_leases(&reports), leader.is_some());
+    let leases = ledger_leases(&reports);
+    let gates = gates::merge(gates, leases, leader.is_some());
     let levels = reports.values().filter_map(|(report, _)| report.status.ledger_level.clone());
     let oldest_release = levels.max_by_key(|(level, _)| *level);
     let is_single_member = members.len() == 1;
@@ -275,6 +261,7 @@ fn from_reports(
             .is_some_and(|net| net.security == Some(SecurityMode::Tls)),
         members,
         gates,
+        gates_truncated: LedgerLease::may_be_truncated(leases),
         group_gates,
         events: newest(events),
         ..StatusView::default()
@@ -397,7 +384,7 @@ fn members(
             (false, None) => MemberHealth::Unknown,
             (responds, _) => reported_health(&row.name).observed(responds),
         };
-        row.state = health;
+        (row.state, row.state_at_leader) = (health, reported_health(&row.name));
         let Some((report, round_trip)) = reports.get(&row.name) else {
             if responses.is_some() {
                 row.behind = None;
@@ -447,6 +434,7 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
         locks: Some(overview.held),
         waiting: overview.waiting,
         runs: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.runs),
+        schedules: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.schedules),
         groups: overview.table.as_ref().map(|table| table.group_count),
         group_totals: overview.table.as_ref().map(|table| table.totals.clone()),
         last_token: Some(overview.last_token),
@@ -486,7 +474,7 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
 fn lock_row(busy: &BusyLock) -> LockRow {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let holders = &busy.contenders.holders;
-    let waiters = busy.contenders.waiters.iter().take(WAITERS_SHOWN);
+    let waiters = busy.contenders.waiters.iter().take(CONTENDERS_SHOWN);
     let row = LockRow {
         key: escape(busy.key.as_bytes()),
         waiters: waiters
@@ -496,6 +484,13 @@ fn lock_row(busy: &BusyLock) -> LockRow {
                 waited: w.waited,
             })
             .collect(),
+        waiter_count: busy.contenders.waiters.len(),
+        holders: holders
+            .iter()
+            .take(CONTENDERS_SHOWN)
+            .map(|h| HolderRow { name: h.node.clone(), token: h.token.0, held_for: h.held_for })
+            .collect(),
+        holder_count: holders.len(),
         ..LockRow::default()
     };
     let Some(first) = holders.first() else { return row };
@@ -515,14 +510,14 @@ fn lock_row(busy: &BusyLock) -> LockRow {
             }
         }),
         remaining: Some(first.remaining),
-        ttl: Some(busy.ttl.max(first.remaining)),
+        ttl: (!busy.ttl.is_zero()).then(|| busy.ttl.max(first.remaining)),
         held_for: Some(first.held_for),
         ..row
     }
 }
 
 fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
-    let ScheduleOverview { state, records, next_ticks: next } = overview;
+    let ScheduleOverview { state, records } = overview;
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "on demand".to_owned(),
@@ -534,7 +529,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
         Some(RunScope::EachTarget { .. }) => ScheduleScope::EachTarget,
         Some(RunScope::Singleton) | None => ScheduleScope::OneNode,
     };
-    let (next, distant_tick) = tick_summary(next, now_ms);
+    let next_ms = next_tick(&definition, now_ms);
     let mut running = state.runs.iter().filter(|run| run.state != RunState::Due);
     let run = running.find_map(|run| Some((run, run.started_ms?)));
     let duration =
@@ -542,12 +537,14 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let last = records.last();
     let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
     let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
+    let pause = state.paused.filter(|pause| pause.until_ms > now_ms);
     ScheduleRow {
         fires,
         scope,
         tasks: definition.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", "),
-        next,
-        distant_tick,
+        next_ms,
+        next: ticks::coming_day(&definition, now_ms),
+        distant_tick: next_ms.map(|ms| between(now_ms, ms)).filter(|wait| *wait >= ticks::DAY),
         history: records.iter().map(|record| history_label(record.state)).collect(),
         last: duration.map_or_else(|| "–".to_owned(), format_duration),
         run: run.map(|(run, started_ms)| RunRow {
@@ -555,7 +552,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
             progress: f64::from(run.progress) / 1000.0,
             age: between(started_ms, now_ms),
         }),
-        paused: state.paused.map(|pause| note(pause.note)).or(disabled),
+        paused: pause.map(|pause| note(pause.note)).or(disabled),
         last_state: last.map(|record| record.state),
         problems: state.problems,
         id: definition.id,
@@ -574,18 +571,6 @@ fn history_label(state: RunState) -> RunState {
 /// Returns the time between two Unix times, or zero if they are out of order.
 fn between(from_ms: i64, to_ms: i64) -> Duration {
     Duration::from_millis(u64::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(0))
-}
-
-fn tick_summary(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<Duration>) {
-    match ticks[..] {
-        [first, second, ..] if ticks.len() > TICKS_SHOWN => {
-            (NextTicks::Every { interval: between(first, second) }, None)
-        }
-        [first, ..] if first >= now_ms + DAY_MS => {
-            (NextTicks::Times(Vec::new()), Some(between(now_ms, first)))
-        }
-        _ => (NextTicks::Times(ticks), None),
-    }
 }
 
 fn migration_row(row: &MigrationStatus) -> MigrationRow {
@@ -641,6 +626,7 @@ fn shard_map(table: &ReplicationOverview, members: &[MemberRow]) -> ShardMap {
     let unreachable = members.iter().filter(|m| m.is_unreachable()).map(|member| &member.name);
     ShardMap {
         count: table.shards,
+        truncated: table.groups_truncated,
         owner,
         replicas: replicas.collect(),
         moving,
@@ -794,16 +780,26 @@ mod tests {
     }
 
     #[test]
-    fn frequent_ticks_are_shown_as_an_interval() {
-        let every = |ms: i64| (1..=49).map(|n| n * ms).collect::<Vec<_>>();
-        let (next, distant_tick) = tick_summary(every(300_000), 0);
-        assert!(
-            matches!(next, NextTicks::Every { interval } if interval == Duration::from_secs(300))
-                && distant_tick.is_none()
-        );
-        let (next, distant_tick) = tick_summary(vec![3 * DAY_MS], 5);
-        assert!(matches!(next, NextTicks::Times(times) if times.is_empty()));
-        assert_eq!(distant_tick, Some(Duration::from_millis(3 * DAY_MS as u64 - 5)));
+    fn only_the_leader_confirms_that_a_member_is_unreachable() {
+        let confirmed = |responses: &[MemberReportResult]| {
+            let status = build_status(responses, &mut StatusHistory::default());
+            assert!(status.alerts.iter().any(|alert| alert.id == "member_unreachable"));
+            let alerts = status.alerts.iter().filter(|alert| alerts::is_confirmed(&status, alert));
+            Vec::from_iter(alerts.map(|alert| alert.id))
+        };
+        let mut leader = report("a", "leader", "closed");
+        leader["status"]["gates"] = json!([]);
+        assert_eq!(confirmed(&[response("a", None), response("c", None)])[..1], ["no_quorum"]);
+        for responses in [
+            [response("a", None), response("c", None)],
+            [response("a", Some(leader.clone())), response("c", None)],
+        ] {
+            let ids = confirmed(&responses);
+            assert!(!ids.contains(&"member_unreachable") && !ids.contains(&"no_fault_tolerance"));
+        }
+        leader["status"]["cluster"]["members"][2]["health"] = json!("unreachable");
+        let ids = confirmed(&[response("a", Some(leader)), response("c", None)]);
+        assert_eq!(ids[..2], ["member_unreachable", "no_fault_tolerance"]);
     }
 
     #[test]

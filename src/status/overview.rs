@@ -9,18 +9,15 @@ use super::EVENTS_SHOWN;
 use super::group_alerts::{GroupCondition, condition};
 use super::timeline::{GroupHistory, read_histories};
 use super::view::GroupTotals;
-use crate::base::clock::NS_PER_MS;
 use crate::base::key::RESERVED;
 use crate::base::{CollectTree, Error, Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
 use crate::ledger::replication::{CallbackError, GroupId, GroupRow, ReplicationTable};
-use crate::ledger::schedules::calendar::Calendar;
-use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
+use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Pause, ScheduleInfo};
 use crate::ledger::{BusiestLocks, HistoryRange, PAGE_MAX, Query, QueryResult};
 use crate::node::Node;
-use crate::node::context::NodeContext;
 use crate::node::ledger_events::{LedgerEvent, read_events};
 use crate::node::options::{Contenders, contenders};
 use crate::replication::{GroupStatus, MigrationStatus, RoutingSnapshot};
@@ -29,9 +26,6 @@ use crate::replication::{GroupStatus, MigrationStatus, RoutingSnapshot};
 const OVERVIEW_SCHEDULES_MAX: u32 = 200;
 /// Maximum number of history records per schedule.
 const OVERVIEW_RECORDS_MAX: u32 = 12;
-/// Maximum number of upcoming ticks (scheduled fire times) per schedule, in addition to the next
-/// one.
-const OVERVIEW_TICKS_MAX: usize = 48;
 /// Maximum length of `ReplicationOverview::groups`. This is also the largest shard count for which
 /// the overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
@@ -40,7 +34,6 @@ const OVERVIEW_GROUPS_MAX: usize = 64;
 pub(super) const OVERVIEW_STATUSES_MAX: usize = 200;
 /// Maximum number of groups whose counters an overview has.
 const OVERVIEW_COUNTERS_MAX: usize = 1_000;
-const DAY_MS: i64 = 86_400_000;
 
 /// Lock in a [`LedgerOverview`].
 #[derive(Clone, Debug)]
@@ -49,7 +42,7 @@ pub struct BusyLock {
     pub key: Key,
     /// Holders and waiters.
     pub contenders: Contenders,
-    /// TTL of the first grant, or zero if the lock is not held.
+    /// TTL of the first grant, or zero if it is unknown or the lock is not held.
     pub ttl: Duration,
 }
 
@@ -60,8 +53,6 @@ pub struct ScheduleOverview {
     pub state: ScheduleInfo,
     /// The latest history records, oldest first.
     pub records: Vec<HistoryRecord>,
-    /// Up to 49 upcoming ticks in Unix ms: the next one, and any others within a day.
-    pub next_ticks: Vec<i64>,
 }
 
 /// A group of nodes that replicate the same shards, in a [`ReplicationOverview`].
@@ -96,6 +87,8 @@ pub struct ReplicationOverview {
     pub owners: Vec<Option<usize>>,
     /// The first 64 groups that own or receive shards.
     pub groups: Vec<GroupOverview>,
+    /// Whether more groups own or receive shards.
+    pub groups_truncated: bool,
     /// Total number of groups.
     pub group_count: u64,
     /// The numbers of groups in each condition.
@@ -138,16 +131,6 @@ pub struct LedgerOverview {
 }
 
 impl Node {
-    /// Returns up to `limit` locks whose names start with `prefix`, longest queue first. Reads this
-    /// node's copy of the ledger, which may be stale.
-    ///
-    /// # Errors
-    /// The common errors; [`crate::base::Status::Unsupported`] on a lock service.
-    pub fn busiest_locks(&self, prefix: &[u8], limit: usize) -> Result<Vec<BusyLock>> {
-        self.0.context.check()?;
-        Ok(busiest(&LocalLedger(&self.0.context.engine), prefix, limit)?.1)
-    }
-
     /// Returns a summary of the ledger that lists at most `locks` locks.
     ///
     /// # Errors
@@ -161,7 +144,7 @@ impl Node {
         let (waiting, busiest) = or_note(busiest(&ledger, b"", locks), &mut error).unzip();
         let (own_held, own_waiting) = count_reserved(&ledger).unwrap_or_default();
         let orchestrator = or_note(ledger.orchestrator_status(), &mut error);
-        let schedules = orchestrator.as_ref().map(|status| schedules(context, &ledger, status));
+        let schedules = orchestrator.as_ref().map(|status| schedules(&ledger, status));
         let schedules = schedules.and_then(|schedules| or_note(schedules, &mut error));
         let events = read_events(&ledger, HistoryRange::latest(EVENTS_SHOWN as u64));
         Ok(LedgerOverview {
@@ -203,8 +186,8 @@ impl Node {
                     .values()
                     .any(|row| row.group() != group.id && row.target() == group.id)
         };
-        let listed =
-            Vec::from_iter(table.groups.values().filter(has_shards).take(OVERVIEW_GROUPS_MAX));
+        let mut with_shards = table.groups.values().filter(has_shards);
+        let listed = Vec::from_iter(with_shards.by_ref().take(OVERVIEW_GROUPS_MAX));
         let groups = listed.iter().map(|group| GroupOverview {
             name: group.name.clone(),
             primary: view.primaries.get(&group.name).map(|primary| primary.node.clone()),
@@ -218,6 +201,7 @@ impl Node {
             shards,
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
+            groups_truncated: with_shards.next().is_some(),
             group_count: table.groups.len() as u64,
             totals,
             histories,
@@ -255,7 +239,11 @@ fn count_reserved(ledger: &LocalLedger<'_>) -> Result<(u64, u64)> {
     }
 }
 
-fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64, Vec<BusyLock>)> {
+pub(super) fn busiest(
+    ledger: &LocalLedger<'_>,
+    prefix: &[u8],
+    limit: usize,
+) -> Result<(u64, Vec<BusyLock>)> {
     let result = ledger
         .query(Query::Busiest { prefix: prefix.to_vec(), limit: PAGE_MAX.min(limit as u64) })?;
     let QueryResult::Busiest(BusiestLocks { waiting, locks }) = result else {
@@ -270,31 +258,28 @@ fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64
 }
 
 fn schedules(
-    context: &NodeContext,
     ledger: &LocalLedger<'_>,
     status: &OrchestratorStatus,
 ) -> Result<Vec<ScheduleOverview>> {
     if status.schedules == 0 {
         return Ok(Vec::new());
     }
-    let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
-    let overview = |state: ScheduleInfo| {
-        Ok(ScheduleOverview {
-            records: ledger.schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)?,
-            next_ticks: next_ticks(&state.definition, now_ms),
-            state,
-        })
-    };
-    ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX)?.into_iter().map(overview).collect()
+    let first = ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX)?;
+    schedule_overviews(ledger, first, status.paused.as_ref())
 }
 
-/// Returns a schedule's next tick, and any others within a day.
-pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
-    let Ok(calendar) = Calendar::new(schedule) else { return Vec::new() };
-    let ticks = std::iter::successors(calendar.next(now_ms), |tick| {
-        calendar.next(*tick).filter(|next| *next < now_ms + DAY_MS)
-    });
-    ticks.take(OVERVIEW_TICKS_MAX + 1).collect()
+/// Adds each schedule's history, and `pause`, which applies to all schedules.
+pub(super) fn schedule_overviews(
+    ledger: &LocalLedger<'_>,
+    schedules: Vec<ScheduleInfo>,
+    pause: Option<&Pause>,
+) -> Result<Vec<ScheduleOverview>> {
+    let overview = |mut state: ScheduleInfo| {
+        state.paused = state.paused.into_iter().chain(pause.cloned()).max_by_key(|p| p.until_ms);
+        let records = ledger.schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)?;
+        Ok(ScheduleOverview { state, records })
+    };
+    schedules.into_iter().map(overview).collect()
 }
 
 /// Returns the callback errors of all nodes. Callbacks that are still failing come first. Nodes

@@ -16,7 +16,10 @@ fn schedule_findings(status: &StatusView, kind: ProblemKind, state: &str) -> Vec
             node: None,
             subject: Some(id.clone()),
             title: format!("Schedule {} {state}{on}{}", escaped(id), name_list(targets)),
-            text: format!("Cause: {first}."),
+            text: match first.ending() {
+                Some(ending) => format!("Cause: {first} ({ending})."),
+                None => format!("Cause: {first}."),
+            },
             fix: command(status, &format!("schedule show {}", name_argument(id))),
         })
     };
@@ -25,6 +28,13 @@ fn schedule_findings(status: &StatusView, kind: ProblemKind, state: &str) -> Vec
 
 pub(super) fn failed(status: &StatusView) -> Vec<Finding> {
     schedule_findings(status, ProblemKind::Failed, "has failed")
+}
+
+/// Returns when the earliest of a schedule's failed runs ended, in Unix ms.
+pub(super) fn failed_at_ms(status: &StatusView, id: &str) -> Option<u64> {
+    let problems = status.schedule_problems.get(id)?.iter();
+    let failures = problems.filter(|problem| problem.kind == ProblemKind::Failed);
+    failures.filter_map(|problem| problem.ended_ms).min()?.try_into().ok()
 }
 
 pub(super) fn stuck(status: &StatusView) -> Vec<Finding> {

@@ -3,6 +3,7 @@
 
 use super::alerts::{AlertLevel, voter_counts};
 use super::format::{count, responding_members};
+use super::member_alerts::waiting_to_join;
 use super::view::{HealthRow, ObservedPhase, StatusView};
 use crate::node::{EngineKind, LeaseState};
 
@@ -29,7 +30,9 @@ pub(super) fn health(status: &StatusView) -> HealthRow {
 
 fn without_leader(status: &StatusView) -> HealthRow {
     let voters = voter_counts(status);
-    let (headline, text) = if status.whole_cluster && voters.responding == 0 {
+    let (headline, text) = if let Some(text) = waiting_to_join(status) {
+        ("No leader.", text)
+    } else if status.whole_cluster && voters.responding == 0 {
         let text = "The state of the cluster is unknown. Check this process's connection to it.";
         ("No member is reachable.", text.to_owned())
     } else if status.whole_cluster && voters.responding < voters.quorum {

@@ -19,7 +19,9 @@ use crate::replication::GroupStatus;
 /// Maximum number of spans in a timeline.
 const SPANS_MAX: usize = 20;
 /// Leader changes and clock skew can explain a shorter pause of the ledger clock.
-const PAUSE_MIN: Duration = Duration::from_secs(30);
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
+/// The ledger clock may lose this fraction of the time, 100 ppm, to an oscillator that runs slow.
+const DRIFT_DIVISOR: u32 = 10_000;
 
 /// What the history says about one group.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -49,7 +51,8 @@ impl GroupHistory {
 /// A period in which one primary served, or none did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TimelineSpan {
-    /// The start, in Unix ms. If a lease has expired, the gap starts at its last renewal.
+    /// The start, in Unix ms. If a lease has expired, the gap starts at its last renewal, even if
+    /// the cluster has had no quorum since.
     pub from_ms: u64,
     /// The end, in Unix ms; `None` for the current span.
     pub to_ms: Option<u64>,
@@ -91,12 +94,23 @@ fn timeline<'a>(
     builder.spans.split_off(builder.spans.len().saturating_sub(SPANS_MAX))
 }
 
+/// Adds an outage of the cluster to the reason for a span.
+fn with_outage(reason: String, outage: Duration, had_failsafe: bool) -> String {
+    if outage.is_zero() {
+        return reason;
+    }
+    let cover = if had_failsafe { ", which failsafe may have covered in part" } else { "" };
+    format!("{reason}; the cluster had no quorum for {}{cover}", format_duration(outage))
+}
+
 #[derive(Default)]
 struct TimelineBuilder {
     spans: Vec<TimelineSpan>,
     /// The span that began when the current primary lost its lease. Only later events tell whether
     /// that primary kept serving.
     unleased_from: Option<usize>,
+    /// For how much of that span the cluster had no quorum.
+    outage: Duration,
     /// True while the current primary cannot serve, with or without its lease.
     is_failing: bool,
     /// The Unix time and the ledger time of the previous event.
@@ -129,26 +143,19 @@ impl TimelineBuilder {
         }
     }
 
-    /// Marks the current span if the ledger clock has paused in it. A primary that does not survive
-    /// an outage of the cluster never reports it.
-    fn note_pause(&mut self, entry: &HistoryEntry) {
-        let Some((unix_ms, clock)) = self.previous.replace((entry.unix_ms, entry.clock)) else {
-            return;
-        };
+    /// Returns for how long the ledger clock has stood still since the previous event, which it
+    /// does while there is no quorum. Ignores what elections and clock drift can explain.
+    fn outage_before(&mut self, entry: &HistoryEntry) -> Option<Duration> {
+        let (unix_ms, clock) = self.previous.replace((entry.unix_ms, entry.clock))?;
         let elapsed = Duration::from_millis(entry.unix_ms.saturating_sub(unix_ms));
         let pause = elapsed.saturating_sub(entry.clock - clock);
-        // The two clocks may also run at slightly different rates.
-        if pause >= PAUSE_MIN.max(elapsed / 1_000)
-            && let Some(last) = self.spans.last_mut().filter(|last| last.primary.is_some())
-            && !matches!(entry.event.kind, HistoryKind::LeaseLapsed { .. })
-        {
-            last.reason +=
-                &format!("; later, the cluster had no quorum for {}", format_duration(pause));
-        }
+        (pause >= OUTAGE_MIN.max(elapsed / DRIFT_DIVISOR)).then_some(pause)
     }
 
     fn add(&mut self, entry: &HistoryEntry) {
-        self.note_pause(entry);
+        // A primary that survives an outage longer than its lease reports it. So if the next event
+        // is the end of the lease, the primary has not renewed that since the outage began.
+        let outage = self.outage_before(entry).filter(|outage| *outage >= self.lease_ttl);
         let event = &entry.event;
         let at_ms = entry.unix_ms;
         let note = printable(event.note.as_deref().unwrap_or("reason unknown"));
@@ -192,7 +199,11 @@ impl TimelineBuilder {
                 if is_armed || !self.is_on_failsafe(unleased_from) =>
             {
                 self.unleased_from = Some(self.spans.len());
-                let from_ms = at_ms.saturating_sub(millis(silence.unwrap_or_default()));
+                // `silence` is in ledger time, which omits the outage.
+                self.outage = outage.unwrap_or_default();
+                let from_ms =
+                    at_ms.saturating_sub(millis(silence.unwrap_or_default() + self.outage));
+                let note = with_outage(note, self.outage, false);
                 if is_armed && self.spans.last().is_none_or(|last| last.primary.is_some()) {
                     let reason = format!("{note}; serving only if failsafe covers it");
                     self.push(TimelineSpan { from_ms, ..served(EventLevel::Warning, reason) });
@@ -229,8 +240,10 @@ impl TimelineBuilder {
             HistoryKind::ElectionStarted | HistoryKind::LeaseLost { .. } => {
                 // The replicas of a primary that serves on promises do not start an election soon.
                 if let Some([last]) = unleased_from.and_then(|index| self.spans.get_mut(index..))
-                    && at_ms.saturating_sub(last.from_ms) <= millis(3 * self.lease_ttl)
+                    && at_ms.saturating_sub(last.from_ms)
+                        <= millis(3 * self.lease_ttl + self.outage)
                 {
+                    let note = with_outage(note, self.outage, last.primary.is_some());
                     *last = TimelineSpan { from_ms: last.from_ms, ..gap(note) };
                 } else {
                     self.extend_gap(gap(note));
@@ -274,7 +287,7 @@ mod tests {
                 successor: matches!(kind, Failover { .. } | HandedOver { .. }).then(|| "b".into()),
                 ..HistoryEvent::new(*kind, None)
             };
-            let clock = LedgerTime::default();
+            let clock = LedgerTime::from_millis(seconds * 1_000);
             HistoryEntry { seq: 0, clock, coalesced: 0, event, unix_ms: seconds * 1_000 }
         };
         let entries: Vec<_> = [(1, FirstPrimary)].iter().chain(events).map(entry).collect();
@@ -316,13 +329,29 @@ mod tests {
     }
 
     #[test]
-    fn outage_that_no_primary_reports_is_noted() {
-        let entry = |kind, unix_ms| {
+    fn gap_includes_an_outage_that_the_primary_has_not_survived() {
+        let entry = |kind, unix_s: u64, clock_s: u64| {
             let event = HistoryEvent { holder: Some("a".into()), ..HistoryEvent::new(kind, None) };
-            HistoryEntry { seq: 0, clock: LedgerTime::default(), coalesced: 0, event, unix_ms }
+            let clock = LedgerTime::from_millis(clock_s * 1_000);
+            HistoryEntry { seq: 0, clock, coalesced: 0, event, unix_ms: unix_s * 1_000 }
         };
-        let spans = timeline(&[entry(FirstPrimary, 0), entry(ARMED, 600_000)], Duration::ZERO);
-        assert_eq!(spans[0].reason, "first primary; later, the cluster had no quorum for 10 min");
+        let ttl = Duration::from_secs(2);
+        // When the lease ends, by how much the ledger clock is behind, and the gap's length.
+        for (at_s, behind_s, gap_s) in [(60, 18, 21), (86_400, 18, 21), (60, 1, 3), (86_400, 5, 3)]
+        {
+            for is_armed in [false, true] {
+                let entries = [
+                    entry(FirstPrimary, 0, 0),
+                    entry(LeaseLost { is_armed, silence: Some(ttl) }, at_s, at_s - behind_s),
+                    entry(ElectionStarted, at_s, at_s - behind_s),
+                    entry(FAILOVER, at_s + 1, at_s + 1 - behind_s),
+                ];
+                let spans = timeline(&entries, ttl);
+                assert_eq!((spans.len(), &spans[1].primary), (3, &None));
+                assert_eq!(spans[2].from_ms - spans[1].from_ms, gap_s * 1_000, "{spans:?}");
+                assert_eq!(spans[1].reason.contains("no quorum for 18 s"), behind_s == 18);
+            }
+        }
     }
 
     #[test]

@@ -77,13 +77,15 @@ pub struct StatusView {
     /// The gates of the members and of this process, and the gate leases that the ledger records
     /// for other servers. Excludes standby gates, whose lease another server holds.
     pub gates: Vec<GateRow>,
+    /// Whether the ledger may record more gate leases than `gates` lists.
+    pub gates_truncated: bool,
     /// The gates of replica groups that the members and this process have reported, each under its
     /// group's name. They only raise alerts, and are not in `gates`.
     #[serde(skip)]
     pub group_gates: Vec<GateRow>,
     /// Locks, longest wait queue first. Like the counts, the list omits the library's own locks.
     pub locks: Vec<LockRow>,
-    /// Schedules.
+    /// The first 200 schedules.
     pub schedules: Vec<ScheduleRow>,
     /// The problems by schedule ID, also of schedules beyond those listed. They appear as alerts.
     #[serde(skip)]
@@ -163,6 +165,8 @@ pub struct CountsRow {
     pub waiting: Option<u64>,
     /// Number of active scheduled runs.
     pub runs: Option<u64>,
+    /// Number of schedules.
+    pub schedules: Option<u64>,
     /// Number of replica groups.
     pub groups: Option<u64>,
     /// The same by condition, including the groups that the status does not list.
@@ -220,13 +224,16 @@ pub struct MemberRow {
     pub role: MemberRole,
     /// Unknown if the member was not queried, or there is no leader to report on it.
     pub state: MemberHealth,
+    /// The state according to the leader, whether or not this process reaches the member.
+    #[serde(skip)]
+    pub state_at_leader: MemberHealth,
     /// Why the member is not healthy, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Round-trip time of the status query, which is zero for this process.
     #[serde(rename = "rtt_us", with = "json::optional_micros")]
     pub round_trip: Option<Duration>,
-    /// Time since an unreachable member last responded.
+    /// Time since an unreachable member last responded to a status query of this process.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "unreachable_ms", with = "json::optional_millis")]
     pub unreachable_for: Option<Duration>,
@@ -426,7 +433,7 @@ pub struct LockRow {
     /// Remaining time of the grant.
     #[serde(rename = "remaining_ms", with = "json::optional_millis")]
     pub remaining: Option<Duration>,
-    /// TTL of the grant.
+    /// TTL of the grant, if known.
     #[serde(rename = "ttl_ms", with = "json::optional_millis")]
     pub ttl: Option<Duration>,
     /// Time since the lock was granted.
@@ -434,6 +441,24 @@ pub struct LockRow {
     pub held_for: Option<Duration>,
     /// The first 100 waiters, in queue order.
     pub waiters: Vec<WaiterRow>,
+    /// Number of waiters.
+    pub waiter_count: usize,
+    /// The first 100 holders, oldest first.
+    pub holders: Vec<HolderRow>,
+    /// Number of holders.
+    pub holder_count: usize,
+}
+
+/// A holder of a lock.
+#[derive(Clone, Debug, Serialize)]
+pub struct HolderRow {
+    /// Name of the session.
+    pub name: String,
+    /// Fencing token of the grant.
+    pub token: u64,
+    /// Time since the lock was granted.
+    #[serde(rename = "held_ms", with = "json::millis")]
+    pub held_for: Duration,
 }
 
 /// A request that waits for a lock. In JSON, it is `[name, metadata, milliseconds waited]`.
@@ -457,9 +482,10 @@ impl Serialize for WaiterRow {
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum NextTicks {
-    /// Tick times within the next day, in Unix milliseconds.
+    /// Tick times within the next day, in Unix milliseconds. If there are more than 48, the list
+    /// has at most one in every 15 minutes.
     Times(Vec<i64>),
-    /// Used for a schedule with too many ticks per day to list.
+    /// Used for an interval schedule with too many ticks per day to list.
     Every {
         /// Interval between ticks.
         #[serde(rename = "every_ms", with = "json::millis")]
@@ -502,6 +528,8 @@ pub struct ScheduleRow {
     pub scope: ScheduleScope,
     /// Comma-separated task names.
     pub tasks: String,
+    /// The next tick, in Unix milliseconds.
+    pub next_ms: Option<i64>,
     /// Upcoming ticks.
     pub next: NextTicks,
     /// Time until the next tick, if it is more than a day away.
@@ -533,6 +561,8 @@ pub struct ShardMap {
     pub members: Vec<String>,
     /// Number of shards.
     pub count: u32,
+    /// Whether some groups have no column.
+    pub truncated: bool,
     /// Column names, if the columns are groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<Vec<String>>,

@@ -93,7 +93,7 @@ fn status_lists_locks_gates_and_events() {
     );
     assert_eq!(later["events"][0][2], "Gate orders opened, epoch 7.");
 
-    let matches = serde_json::json!(locks(&v.node, "al", 10).unwrap());
+    let matches = serde_json::json!(locks(&v.node, "al", 10).unwrap().rows);
     assert_eq!(matches.as_array().unwrap().len(), 1);
     assert_eq!(matches[0]["key"], "alone");
 }
@@ -126,6 +126,9 @@ fn metrics_have_descriptions_and_escaped_labels() {
     for line in [
         r#"tenure_gate_open{gate="a\"b"} 1.0"#,
         r#"tenure_gate_rejected_total{gate="a\"b",reason="never_granted"} 1"#,
+        // Prometheus misses the first increase of a counter that has no earlier sample.
+        r#"tenure_gate_rejected_total{gate="a\"b",reason="expired"} 0"#,
+        r#"tenure_locks_lost_total{reason="forced"} 0"#,
         "tenure_locks_held 1.0",
         "tenure_alerts{id=\"no_quorum\"} 0.0",
     ] {

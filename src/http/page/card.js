@@ -15,10 +15,33 @@ export const card = (id, title, note, content) => html`<section class="card" id=
 export const prose = (text) => String(text ?? "").split(/`(tenure [^`]*)`(?= |[.;,]|$)/)
   .map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
 
-export const placeholder = (text) => html`<div class="empty">${text}</div>`;
+export const placeholder = (text) => html`<p class="empty">${text}</p>`;
 
-/** Renders a table, or a placeholder if the search hides all rows. */
-export function table({ shown, head, row }) {
-  if (!shown.length) return placeholder(html`No matches for “${ui.find}”.`);
+export const noMatches = (place = "") => html`No matches for “<bdi class="typed">${
+  ui.find}</bdi>”${place}.`;
+
+/**
+ * Applies the search to the `listed` rows of the status, which may be only a sample. `answer` is
+ * the server's, which alone can tell that nothing matches. Returns the `rows`, what to say if there
+ * are none (`empty`), and a `note` to put below them.
+ */
+export function searched(listed, answer, nameOf, isMatch) {
+  if (!ui.find) return { rows: list(listed), empty: nothing, note: nothing };
+  const found = list(answer?.rows);
+  const names = new Set(found.map(nameOf));
+  const rows = [...found, ...list(listed).filter((row) => !names.has(nameOf(row)) && isMatch(row))];
+  const caveat = !answer ? "Searching…"
+    : answer.error ? `${rows.length ? "Other matches are unknown" : "Unknown"}: ${answer.error}.`
+    : answer.truncated ? "There are more matches. Type more of the name." : "";
+  return {
+    rows,
+    empty: caveat || noMatches(),
+    note: caveat && rows.length ? html`<p class="rest">${caveat}</p>` : nothing,
+  };
+}
+
+/** Renders a table, or `empty` if it has no rows. */
+export function table({ shown, head, row, empty = noMatches() }) {
+  if (!shown.length) return placeholder(empty);
   return html`<table><thead><tr>${head}</tr></thead><tbody>${row}</tbody></table>`;
 }

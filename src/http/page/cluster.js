@@ -14,7 +14,7 @@ const COUNTERS_SHOWN = 4;
 const EVENTS_SHOWN = 8;
 
 /** Returns the labels and values of the numbers about what this cluster is used for. */
-function countersOf({ counts, shards, gates, schedules } = {}) {
+function countersOf({ counts, shards, gates, gates_truncated: isCut, schedules } = {}) {
   const totals = counts?.groups && counts.group_totals;
   const ofGroups = (n) => `${count(n)} of ${count(counts.groups)}`;
   const hasLocks = counts?.locks || counts?.waiting;
@@ -22,7 +22,7 @@ function countersOf({ counts, shards, gates, schedules } = {}) {
     totals && ["groups serving", ofGroups(totals.serving)],
     totals && ["fully replicated", ofGroups(counts.groups - totals.under_replicated)],
     shards?.count && ["shards", count(shards.count)],
-    list(gates).length && ["gates", count(list(gates).length)],
+    list(gates).length && [isCut ? "gates listed" : "gates", count(list(gates).length)],
     hasLocks && ["locks held", count(counts.locks)],
     hasLocks && ["waiting", count(counts.waiting)],
     list(schedules).length && ["active runs", count(counts?.runs)],
@@ -50,7 +50,8 @@ export function alerts(items, now) {
   return html`<ul class="alerts" aria-label="Alerts">${shown.map((item) =>
     html`<li class=${item.level ?? "info"}>${shape(item.level, 16)}<div>
       <h2>${item.title ?? item.id}${
-        item.since ? html` <small>seen for ${duration(now - item.since)}</small>` : nothing
+        item.began_ms ? html` <small>${clock(item.began_ms, now)}, ${
+          duration(Math.max(0, now - item.began_ms))} ago</small>` : nothing
       }</h2><p>${prose(item.text)}</p>${also(item) && html`<p class="soft">Also: ${also(item)}</p>`
       }</div>${item.fix ? command(item.fix) : nothing}</li>`)
   }</ul>${more}`;
@@ -61,8 +62,9 @@ function tally(members) {
   const of = (name, rows = members) => rows.filter((m) => m.state === name).length;
   const responding = members.filter((m) => m.rtt_us != null).length;
   if (!responding) return "last known";
-  if (of("unknown")) return `${responding} of ${members.length} reachable`;
   const voters = members.filter((m) => m.role !== "learner");
+  if (!voters.length) return "the others are not known yet";
+  if (of("unknown")) return `${responding} of ${members.length} reachable`;
   const spare = of("healthy", voters) - Math.floor(voters.length / 2) - 1;
   return `${of("healthy")} of ${members.length} healthy${spare < 0 ? ", no quorum"
     : voters.length > 1 ? `, tolerates ${plural(spare, "failure", "failures")}` : ""}`;
@@ -70,7 +72,8 @@ function tally(members) {
 
 function memberState(m) {
   if (m.state === "unreachable") {
-    return state("critical", `unreachable ${m.unreachable_ms ? duration(m.unreachable_ms) : ""}`);
+    return html`${state("critical", m.state)}${m.unreachable_ms
+      ? html`<span class="sub">last seen ${duration(m.unreachable_ms)} ago</span>` : nothing}`;
   }
   if (m.state === "lagging") return state("critical", m.state);
   if (m.state !== "healthy") return state("info", m.rtt_us == null ? "unknown" : "reachable");

@@ -46,7 +46,7 @@ export function toggle(event, id) {
 
 /** Label of an expandable row. The row handles clicks; the button is for keyboard users. */
 export const expander = (id, text, isOpen = ui.open.has(id)) =>
-  html`<button class="expander" aria-expanded=${isOpen}><b title=${text}>${text}</b></button>`;
+  html`<button class="expander" aria-expanded=${isOpen}><b>${text}</b></button>`;
 
 /** Returns the first `limit` rows, and a button that shows the others. */
 export function shortened(id, rows, limit) {

@@ -38,11 +38,11 @@ const [TIME, SECONDS, WEEKDAY, DATE] =
   [{}, { second: "2-digit" }, { weekday: "short" }, { day: "numeric", month: "short" }].map(
     (more) => new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", ...more }));
 
-/** Formats a time of day, with seconds if recent and the day if ambiguous. */
+/** Formats a time of day, with seconds if near and the day if ambiguous. */
 export function clock(ms, now) {
   if (ms == null) return UNKNOWN;
-  const ago = now - ms;
-  const form = ago < HOUR ? SECONDS : ago > 6 * DAY ? DATE : ago > 20 * HOUR ? WEEKDAY : TIME;
+  const away = Math.abs(now - ms);
+  const form = away < HOUR ? SECONDS : away > 6 * DAY ? DATE : away > 20 * HOUR ? WEEKDAY : TIME;
   return form.format(ms);
 }
 

@@ -1,7 +1,7 @@
 /** Replica group section. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, placeholder, prose, table } from "./card.js";
+import { card, list, noMatches, placeholder, prose, searched, table } from "./card.js";
 import { expander, matches, shortened, tenure, toggle, ui } from "./controls.js";
 import { state } from "./graphics.js";
 import { clock, count, duration, nameArgument, plural } from "./format.js";
@@ -80,7 +80,9 @@ function group(g, history, startsOpen, now) {
 function levelOf(g, alerts) {
   const own = alerts.filter((a) => a.subject === g.name && a.id?.startsWith("group_"));
   const level = SEVERITIES.find((severity) => own.some((a) => a.level === severity));
-  return g.primary ? level ?? "ok" : "critical";
+  // A rule lists only some of its alerts, so a group without one need not be healthy.
+  if (!g.primary || g.primary_fault) return "critical";
+  return level ?? (list(g.problems).length ? "warning" : "ok");
 }
 
 const lastKnownRow = (g) => html`<tr><td><b><bdi>${g.name}</bdi></b></td>
@@ -94,6 +96,7 @@ function lastKnown({ age_ms: age, groups: all }) {
   const shown = list(all).filter((g) => matches(g.name, g.primary));
   return card("groups", "Replica groups", `last known, at least ${duration(age)} old`, table({
     shown,
+    empty: noMatches(` among ${plural(list(all).length, "group", "groups")}; others are unknown`),
     head: html`<th>Group</th><th>Primary</th><th>Failsafe</th>`,
     row: shown.map(lastKnownRow),
   }));
@@ -101,20 +104,25 @@ function lastKnown({ age_ms: age, groups: all }) {
 
 /** Renders the groups, if any are known. `failure` is set while the status is stale. */
 export function groups(status, failure) {
-  const { groups: all, group_histories: histories, counts } = status;
+  const { groups: all, counts, found: answer } = status;
+  const histories = { ...status.group_histories, ...answer?.group_histories };
   const rows = list(all);
   if (!rows.length) {
     return list(status.last_known?.groups).length ? lastKnown(status.last_known) : nothing;
   }
-  const found = rows.filter((g) => matches(g.name, ...list(g.replicas).map((r) => r.node)))
-    .map((g) => ({ ...g, level: levelOf(g, list(status.alerts)) }))
-    .sort((a, b) => SEVERITIES.indexOf(a.level) - SEVERITIES.indexOf(b.level));
+  const search = searched(rows, answer?.groups, (g) => g.name,
+    (g) => matches(g.name, ...list(g.replicas).map((r) => r.node)));
+  const rank = (g) => (g.name === ui.find ? -1 : SEVERITIES.indexOf(g.level));
+  const found = search.rows.map((g) => ({ ...g, level: levelOf(g, list(status.alerts)) }))
+    .sort((a, b) => rank(a) - rank(b));
   const [shown, more] = shortened("groups", found, GROUPS_SHOWN);
   const startsOpen = found.length <= GROUPS_EXPANDED;
-  const note = counts?.groups > rows.length ? `the least healthy of ${count(counts.groups)}`
+  const note = counts?.groups > rows.length && !ui.find
+    ? `the ${rows.length} least healthy of ${count(counts.groups)}; search to find the others`
     : "who was primary when; short periods are widened";
   return card("groups", "Replica groups", note,
     failure ? placeholder("Unknown.")
-    : !found.length ? placeholder(html`No matches for “${ui.find}”.`)
-    : html`${shown.map((g) => group(g, histories?.[g.name], startsOpen, status.now_ms))}${more}`);
+    : !found.length ? placeholder(search.empty)
+    : html`${shown.map((g) => group(g, histories[g.name], startsOpen, status.now_ms))}${more}${
+      search.note}`);
 }

@@ -2,7 +2,7 @@
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { repeat } from "./lit-html/directives/repeat.js";
-import { card, list, table } from "./card.js";
+import { card, list, noMatches, searched, table } from "./card.js";
 import { change, detailRow, toggle, matches, expander, tenure, ui } from "./controls.js";
 import { lease, state } from "./graphics.js";
 import { count, plural, quoted, duration } from "./format.js";
@@ -32,11 +32,14 @@ function gateRow(gate) {
     <td class="right soft wide">${count(gate.epoch || null)}</td></tr>`;
 }
 
-export function gates(all) {
+export function gates({ gates: all, gates_truncated: isCut }) {
   if (!list(all).length) return nothing;
   const shown = list(all).filter((g) => matches(g.name, g.node));
-  return card("gates", "Gates", "write leases and their remaining time", table({
+  const note = isCut ? `only ${count(list(all).length)} are listed`
+    : "write leases and their remaining time";
+  return card("gates", "Gates", note, table({
     shown,
+    empty: noMatches(isCut ? " among those listed" : ""),
     head: html`<th>Gate</th><th>State</th><th>Node</th><th>Lease</th>
       <th class="right wide" title="Minimum lease time left at renewal">Min. remaining</th>
       <th class="right mid">Writes in flight</th><th class="right mid">Rejected, 1 h</th>
@@ -50,43 +53,64 @@ const waiter = ([name, metadata, ms], i) => html`<li><span class="num">${i + 1}<
   <span class="grow"><bdi>${name}</bdi> <bdi class="soft">${metadata}</bdi></span>
   <span class="soft nowrap">${duration(ms)}</span></li>`;
 
-const lockDetails = (lock, waiters) => html`<div><h3>Wait queue</h3>${waiters.length
-    ? html`<ol>${waiters.map(waiter)}</ol>` : html`<p class="soft">No waiters.</p>`}</div>
-  <div><h3>Force-release from <bdi>${lock.holder ?? "its holder"}</bdi></h3>
+const holder = ({ name, token, held_ms: held }) => html`<li><span class="grow"><bdi>${name}</bdi>
+  <span class="soft">token ${count(token)}</span></span>
+  <span class="soft nowrap">${duration(held)}</span></li>`;
+
+/** Renders the listed rows, and how many of the `total` are not listed. */
+const sample = (rows, total, row) => html`<ol>${list(rows).map(row)}</ol>${
+  total > list(rows).length
+    ? html`<p class="soft">and ${count(total - list(rows).length)} more</p>` : nothing}`;
+
+function lockDetails(lock) {
+  const isShared = lock.holder_count > 1;
+  return html`<div><div class="holders"><h3>${isShared ? "Holders" : "Holder"}</h3>${
+      sample(lock.holders, lock.holder_count, holder)}${sub(lock.metadata)}</div>
+    <h3>Wait queue</h3>${list(lock.waiters).length
+      ? sample(lock.waiters, lock.waiter_count, waiter) : html`<p class="soft">No waiters.</p>`}
+  </div><div><h3>Force-release from ${isShared ? `all ${count(lock.holder_count)} holders`
+      : html`<bdi>${lock.holder ?? "its holder"}</bdi>`}</h3>
     ${tenure(`locks release ${quoted(String(lock.key))}`)}
-    <p class="soft small">The holder is notified. Its later writes carry a stale token.</p></div>`;
+    <p class="soft small">${isShared ? "Each" : "The"} holder is notified. Its later writes carry a
+      stale token.</p></div>`;
+}
 
 function lockRow(lock) {
   const id = `lock ${lock.key}`;
-  const waiters = list(lock.waiters);
+  const waiting = lock.waiter_count;
   return html`<tr class="opens" @click=${(event) => toggle(event, id)}>
     <td>${expander(id, lock.key)}${lock.mode === "exclusive" ? nothing
       : html`<span class="sub">${lock.mode}</span>`}</td>
-    <td><bdi>${lock.holder ?? "–"}</bdi><span class="sub">${lock.metadata}</span></td>
+    <td><bdi>${lock.holder ?? "–"}</bdi>${lock.holder_count > 1
+      ? html` <span class="soft nowrap">and ${count(lock.holder_count - 1)} more</span>` : nothing
+    }<span class="sub brief">${lock.metadata}</span></td>
     <td class="mid">${lease(lock.remaining_ms, lock.ttl_ms, lock.remaining_ms > 0 ? "ok" : "info")}
     </td>
-    <td class="right nowrap">${duration(lock.held_ms)}</td>
-    <td class="right nowrap">${waiters.length ? html`<b>${waiters.length}</b>`
-      : html`<span class="soft">${lock.waiters ? "none" : "–"}</span>`}</td>
+    <td class="right nowrap roomy">${duration(lock.held_ms)}</td>
+    <td class="right nowrap">${waiting ? html`<b>${count(waiting)}</b>`
+      : html`<span class="soft">${waiting === 0 ? "none" : "–"}</span>`}</td>
     <td class="right soft wide">${count(lock.token)}</td></tr>
-    ${detailRow(id, 6, () => lockDetails(lock, waiters))}`;
+    ${detailRow(id, 6, () => lockDetails(lock))}`;
 }
 
-/** Renders the locks in the status, merged with the server's search results. */
-export function locks(all, found, total) {
-  const known = new Map([...list(found), ...list(all)].map((lock) => [lock.key, lock]));
-  if (!known.size) return nothing;
-  const rows = [...known.values()].filter((lock) => list(found).includes(lock) ||
-    matches(lock.key, lock.holder, lock.metadata, ...list(lock.waiters).map(([name]) => name)));
+/** Renders the busiest locks, or those that match the search. */
+export function locks({ locks: busiest, found, counts }) {
+  const total = counts?.locks;
+  if (!list(busiest).length && !total && !ui.find) return nothing;
+  const { rows, empty, note } = searched(busiest, found?.locks, (lock) => lock.key, (lock) =>
+    matches(lock.key, lock.holder, lock.metadata, ...list(lock.holders).map(({ name }) => name),
+      ...list(lock.waiters).map(([name]) => name)));
   const shown = ui.allLocks || ui.find ? rows : rows.slice(0, SHOWN);
   const rest = rows.length - shown.length;
   return card("locks", "Locks", "longest wait queue first", html`${table({
     shown,
-    head: html`<th>Lock</th><th>Holder</th><th class="mid">Lease</th><th class="right">Held for</th>
-      <th class="right">Waiting</th><th class="right wide">Token</th>`,
+    empty: ui.find ? empty : "No lock has waiters.",
+    head: html`<th>Lock</th><th>Holder</th><th class="mid">Lease</th>
+      <th class="right roomy">Held for</th><th class="right">Waiting</th>
+      <th class="right wide">Token</th>`,
     row: repeat(shown, (lock) => lock.key, lockRow),
-  })}${total ? html`<p class="rest">${rest
+  })}${note}${total ? html`<p class="rest">${rest
       ? html`<button @click=${() => change({ allLocks: true })}>Show ${rest} more</button> · `
-      : nothing}${plural(total, "lock is", "locks are")} held. Search by name prefix
-    to find others.</p>` : nothing}`);
+      : nothing}${plural(total, "lock is", "locks are")} held. Search by the start of a name
+    to find any of them.</p>` : nothing}`);
 }

@@ -15,7 +15,8 @@ const REDRAW_MS = 250;
 /** The server counts as unreachable once a request has been pending this long. */
 const UNREACHABLE_MS = 1500;
 const TIMEOUT_MS = 5000;
-const MAX_LOCKS = 50;
+/** An older status is not live: polling was paused, or the tab was hidden. */
+const LIVE_MS = POLL_MS + UNREACHABLE_MS;
 const TOKEN = "tenure-token";
 
 /** Last known server state. Times are from `performance.now()`. */
@@ -23,7 +24,7 @@ const server = {
   /** Last response, and when it arrived. */
   status: null,
   receivedAt: null,
-  /** Results of the lock search. */
+  /** The last answer to a search, with its `text` and `receivedAt`. */
   found: null,
   /** When the oldest request without a response was sent, or `null`. */
   sentAt: null,
@@ -56,6 +57,11 @@ const token = {
 class HttpError extends Error {}
 
 async function get(path) {
+  // The browser would refuse to send such a header, which must not look like an outage.
+  if (/[^ -~]/.test(token.value)) {
+    server.locked = true;
+    throw new HttpError("invalid token");
+  }
   const headers = token.value ? { Authorization: `Bearer ${token.value}` } : {};
   const signal = AbortSignal.timeout(TIMEOUT_MS);
   const response = await fetch(path, { headers, signal, cache: "no-store" });
@@ -65,9 +71,25 @@ async function get(path) {
     (await response.text()).trim().slice(0, 200) || `status ${response.status}`);
 }
 
-/** Returns the locks whose names start with `text`, or `null` on error. */
-const find = (text) => get(`status/locks?prefix=${encodeURIComponent(text)}&limit=${MAX_LOCKS}`)
-  .then((result) => result?.locks, () => null);
+let searching = false;
+
+/** Asks the server for the search text, even while the page is paused. */
+async function find() {
+  const text = ui.find;
+  if (searching || !text || server.locked) return;
+  searching = true;
+  let answer;
+  try {
+    answer = await get(`status/search?text=${encodeURIComponent(text)}`);
+  } catch (cause) {
+    const unknown = { error: cause instanceof HttpError ? cause.message : "no response" };
+    answer = { locks: unknown, schedules: unknown, groups: unknown };
+  }
+  searching = false;
+  server.found = { ...answer, text, receivedAt: performance.now() };
+  draw();
+  if (ui.find !== text) find();
+}
 
 let polling = false;
 
@@ -78,12 +100,12 @@ async function poll() {
   try {
     const status = await get("status?cluster");
     Object.assign(server, { status, receivedAt: performance.now(), sentAt: null, error: "" });
-    server.found = ui.find ? await find(ui.find) : null;
   } catch (error) {
     server.error = error instanceof HttpError ? error.message : "";
   } finally {
     polling = false;
   }
+  find();
   draw();
 }
 
@@ -91,13 +113,23 @@ const minus = (value, by) => (value == null ? value : Math.max(0, value - by));
 const plus = (value, by) => (value == null ? value : value + by);
 const each = (rows, f) => rows && list(rows).map((row) => ({ ...row, ...f(row) }));
 
-/** Advances a status by `age` ms. If the server is unreachable, states become unknown. */
+const agedLocks = (rows, age) => each(rows, (l) => ({
+  remaining_ms: minus(l.remaining_ms, age),
+  held_ms: plus(l.held_ms, age),
+  holders: each(l.holders, (h) => ({ held_ms: plus(h.held_ms, age) })),
+  waiters: l.waiters && list(l.waiters).map((w) => [w[0], w[1], plus(w[2], age)]),
+}));
+
+/** Returns the answer to the current search as of `now`, or `null` if it has not arrived. */
+function currentAnswer(now) {
+  const { found } = server;
+  if (found?.text !== ui.find) return null;
+  const rows = agedLocks(found.locks?.rows, Math.max(0, now - found.receivedAt));
+  return { ...found, locks: { ...found.locks, rows } };
+}
+
+/** Advances a status by `age` ms. If it is stale, states become unknown. */
 function aged(status, age, down) {
-  const lock = (l) => ({
-    remaining_ms: minus(l.remaining_ms, age),
-    held_ms: plus(l.held_ms, age),
-    waiters: l.waiters && list(l.waiters).map((w) => [w[0], w[1], plus(w[2], age)]),
-  });
   return {
     ...status,
     now_ms: (status.now_ms ?? Date.now() - age) + age,
@@ -105,8 +137,7 @@ function aged(status, age, down) {
       remaining_ms: minus(g.remaining_ms, age),
       ...(down && { phase: "unknown", lease: "unknown", level: "info", in_flight: null }),
     })),
-    locks: each(status.locks, lock),
-    found: each(status.found, lock),
+    locks: agedLocks(status.locks, age),
     members: each(status.members, (m) =>
       down ? { state: "unknown", rtt_us: null } : { unreachable_ms: plus(m.unreachable_ms, age) }),
     migrations: each(status.migrations, (m) => ({ for_ms: plus(m.for_ms, age) })),
@@ -129,31 +160,31 @@ const logo = svg`<svg width="20" height="20" viewBox="0 0 20 20" aria-hidden="tr
   <circle cx="10" cy="10" r="8"/><path d="M10 2a8 8 0 1 1-7.6 5.5"/></svg>`;
 
 function pause() {
-  server.sentAt = null;
   change({ pausedAt: ui.pausedAt === null ? performance.now() : null });
   poll();
 }
 
 function search(event) {
   change({ find: event.target.value.trim() });
-  poll();
+  find();
 }
 
-const bar = (status, down) => html`<header><div class="bar">
+const bar = (status, down, isOld) => html`<header><div class="bar">
   <span class="brand">${logo}Tenure</span>${status
     ? html`<span class="where"><b>${status.cluster_id}</b> ${status.node_id
         ? html`<span class="soft">as seen by <bdi>${status.node_id}</bdi></span>` : nothing}</span>
       <input class="find" type="search" placeholder="Search   /" aria-label="Search"
         .value=${ui.find} @input=${search}>
       ${down ? state("critical", "not live")
-        : ui.pausedAt === null ? state("ok", "live") : state("paused", "paused")}
+        : ui.pausedAt !== null ? state("paused", "paused")
+        : isOld ? state("info", "updating") : state("ok", "live")}
       <button class="tool" @click=${pause}>${ui.pausedAt === null ? "Pause" : "Resume"}</button>`
     : nothing}</div></header>`;
 
 function unlock(event) {
   event.preventDefault();
   token.set(new FormData(event.target).get("token").trim());
-  server.locked = false;
+  Object.assign(server, { locked: false, sentAt: null, error: "" });
   poll();
 }
 
@@ -165,11 +196,10 @@ const login = () => html`<main><form class="card login" @submit=${unlock}>
   <label>Token <input name="token" type="password" autocomplete="off" required autofocus></label>
   <button class="tool">Show status</button></form></main>`;
 
-/** Renders a status. `failure` replaces the summary while the server is unreachable. */
+/** Renders a status. `failure` replaces the summary while the status is stale. */
 const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
   ${summary(failure ?? s.health, s)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
-  ${groups(s, failure)}${shards(s)}${gates(s.gates)}${locks(s.locks, s.found, s.counts?.locks)}
-  ${schedules(s.schedules, s.now_ms)}
+  ${groups(s, failure)}${shards(s)}${gates(s)}${locks(s)}${schedules(s)}
   <div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   <footer><span>Tenure ${s.version}</span>${token.value ? nothing
     : html`<a href="status?cluster">JSON</a>`}<a href="metrics">metrics</a>
@@ -180,24 +210,29 @@ const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
 
 const MARKS = { ok: "●", busy: "●", warning: "▲", critical: "■" };
 
-function title(status, health) {
+function title(status, health, down) {
   const name = status?.cluster_id ?? "Tenure";
-  // A hidden tab does not poll, so its title must not keep reporting health.
-  if (document.hidden) return `○ ${name}, as of ${clock(Date.now(), Date.now())}`;
+  // A page that does not poll must not keep reporting health, but an outage stays in the title.
+  if (status && !down && (document.hidden || ui.pausedAt !== null)) {
+    return `○ ${name}, as of ${clock(server.status.now_ms, status.now_ms)}`;
+  }
   return `${MARKS[health?.level] ?? "○"} ${name}: ${health?.headline ?? "status"}`;
 }
 
 function draw() {
   const now = ui.pausedAt ?? performance.now();
   const age = server.receivedAt === null ? null : Math.max(0, now - server.receivedAt);
-  const down = server.sentAt !== null && now - server.sentAt > UNREACHABLE_MS;
-  const failure = down || (server.error && age === null) ? outage(age) : null;
-  const { status: last, found } = server;
-  const status = last && aged({ ...last, found }, age, failure !== null);
-  ui.tenure = last?.command;
+  const isLate = server.sentAt !== null && now - server.sentAt > UNREACHABLE_MS;
+  const down = isLate || Boolean(server.error && age === null);
+  const isOld = age > LIVE_MS;
+  const failure = down ? outage(age) : !isOld ? null
+    : { level: "info", headline: "Health unknown.", text: `The status is ${duration(age)} old.` };
+  const status = server.status
+    && { ...aged(server.status, age, failure !== null), found: currentAnswer(now) };
+  ui.tenure = status?.command;
   const first = failure ?? { level: "info", headline: "Loading status.", text: "" };
-  document.title = title(status, server.locked ? null : (failure ?? status?.health));
-  render(html`${bar(server.locked ? null : status, failure !== null)}${server.locked ? login()
+  document.title = title(status, server.locked ? null : (failure ?? status?.health), down);
+  render(html`${bar(server.locked ? null : status, down, isOld)}${server.locked ? login()
     : status ? page(status, failure) : html`<main>${summary(first)}</main>`}`, document.body);
 }
 
@@ -208,7 +243,6 @@ export function show(status) {
 }
 
 document.addEventListener("visibilitychange", () => {
-  server.sentAt = null;
   draw();
   poll();
 });

@@ -1,11 +1,13 @@
 /** Schedule and shard sections. */
 
 import { html, nothing } from "./lit-html/lit-html.js";
-import { card, list, placeholder, table } from "./card.js";
-import { detailRow, toggle, matches, expander, tenure } from "./controls.js";
+import { card, list, placeholder, searched, table } from "./card.js";
+import { detailRow, toggle, matches, expander, tenure, ui } from "./controls.js";
 import { day, dayScale, runs, shardLegend, shardRow, shardScale, state } from "./graphics.js";
-import { count, nameArgument, duration } from "./format.js";
+import { clock, count, nameArgument, duration } from "./format.js";
 
+/** For how long a tick that has passed is shown as the current one. */
+const DUE_MS = 2000;
 const PROBLEM_NAMES = { failed: "failed", stuck: "stuck", missed: "not starting" };
 
 function scheduleState({ paused, run, problems }) {
@@ -23,47 +25,55 @@ function scheduleState({ paused, run, problems }) {
   return state("info", "idle");
 }
 
-/** Returns the time until the next tick, in ms. */
-function untilNext({ next, far_ms }, now) {
-  if (next?.every_ms) return next.every_ms - (now % next.every_ms);
-  const time = Array.isArray(next) ? next.find((t) => t >= now) : undefined;
-  return time ? time - now : far_ms;
+function nextTick({ paused, next_ms: next }, now) {
+  if (paused || next == null) return "–";
+  // The tick after it is unknown until the next status.
+  if (next <= now) return now - next < DUE_MS ? "now" : "–";
+  return html`in ${duration(next - now)}<span class="sub">${clock(next, now)}</span>`;
 }
+
+const ending = ({ ended_ms: at, node }, now) =>
+  at == null ? "" : ` (at ${clock(at, now)}${node ? ` on ${node}` : ""})`;
 
 function targetOption({ paused, scope, problems }) {
   if (paused || !String(scope).startsWith("each")) return "";
   return ` --target ${nameArgument(String(list(problems)[0]?.target ?? "TARGET"))}`;
 }
 
-const scheduleDetails = (s) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Unknown"}${
+const scheduleDetails = (s, now) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Unknown"}${
     s.scope ? `, on ${s.scope}` : ""}.${s.last ? ` Last duration: ${s.last}.` : ""}</p>${
     s.paused ? html`<p>Paused: ${s.paused}.</p>` : nothing}${
-    list(s.problems).map(({ target, reason }) =>
-      html`<p class="warning">${target ? `On ${target}` : "Problem"}: ${reason}.</p>`)}</div>
+    list(s.problems).map((problem) => html`<p class="warning">${
+      problem.target ? `On ${problem.target}` : "Problem"}: ${problem.reason}${
+      ending(problem, now)}.</p>`)}</div>
   <div><h3>${s.paused ? "Resume" : "Run now"}</h3>${tenure(
     `schedule ${s.paused ? "resume" : "run --wait"} ${nameArgument(String(s.id))}` +
     targetOption(s))}</div>`;
 
 function scheduleRow(s, now) {
   const id = `schedule ${s.id}`;
-  const wait = s.paused ? null : untilNext(s, now);
   return html`<tr class="opens" @click=${(event) => toggle(event, id)}>
     <td>${expander(id, s.id)}<span class="sub">${s.fires}</span></td><td>${scheduleState(s)}</td>
     <td class="mid">${runs(list(s.history))}</td><td class="time mid">${day(s, now)}</td>
-    <td class="right nowrap">${wait == null ? "–" : `in ${duration(wait)}`}</td></tr>
-    ${detailRow(id, 5, () => scheduleDetails(s))}`;
+    <td class="right nowrap">${nextTick(s, now)}</td></tr>
+    ${detailRow(id, 5, () => scheduleDetails(s, now))}`;
 }
 
-export function schedules(all, now) {
-  if (!list(all).length) return nothing;
-  const shown = list(all).filter((s) => matches(s.id, s.tasks));
-  return card("schedules", "Schedules", "each tick starts once per cluster", table({
+export function schedules({ schedules: listed, found, counts, now_ms: now }) {
+  if (!list(listed).length) return nothing;
+  const { rows: shown, empty, note } =
+    searched(listed, found?.schedules, (s) => s.id, (s) => matches(s.id, s.tasks));
+  const subtitle = counts?.schedules > list(listed).length && !ui.find
+    ? `the first ${list(listed).length} of ${count(counts.schedules)}; search to find the others`
+    : "each tick starts once per cluster";
+  return card("schedules", "Schedules", subtitle, html`${table({
     shown,
+    empty,
     head: html`<th>Schedule</th><th>State</th><th class="mid">Last runs</th>
       <th class="time mid"><span class="off-screen">Next 24 hours</span>${dayScale(now)}</th>
       <th class="right">Next</th>`,
     row: shown.map((s) => scheduleRow(s, now)),
-  }));
+  })}${note}`);
 }
 
 const STEP_NAMES = {
@@ -125,7 +135,8 @@ export function shards({ shards: map, migrations, members, groups: statuses }) {
   const sizes = list(map.replicas).map((nodes) => list(nodes).length);
   const [least, most] = [Math.min(...sizes), Math.max(...sizes)];
   const copies = most > 1 ? `, ${least < most ? `${least} to ` : ""}${most} replicas each` : "";
-  const note = `${count(map.count ?? columns)}${groups} on ${names.length} nodes${copies}`;
+  const note = map.truncated ? `${count(map.count)}; only the first ${columns} groups are shown`
+    : `${count(map.count ?? columns)}${groups} on ${names.length} nodes${copies}`;
   return card("shards", "Shards", columns ? note : "", columns
     ? html`<table class="map"><thead><tr><td colspan="2"></td><td>${
         shardScale(map.groups ?? map.owner.map((_, i) => i))}</td></tr></thead><tbody>${

@@ -14,7 +14,7 @@ use crate::base::tagged::{Decode, Encode};
 use super::calendar::Calendar;
 use super::cost::Work;
 use super::schedule::{RunScope, Schedule, Task};
-use super::state::{OrchestratorState, Run, RunState, ScheduleEntry, Worker};
+use super::state::{HistoryRecord, OrchestratorState, Run, RunState, ScheduleEntry, Worker};
 use super::status::STATUS_ITEMS_MAX;
 use super::time::MAX_SKEW_MS;
 use super::workers::DriverLock;
@@ -51,11 +51,28 @@ pub struct ScheduleProblem {
     /// Human-readable cause.
     #[n(2)]
     pub reason: String,
+    /// When the run that did not succeed ended, in Unix ms, if the history still has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[n(3)]
+    pub ended_ms: Option<i64>,
+    /// The last worker of that run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[n(4)]
+    pub node: Option<String>,
 }
 
 impl ScheduleProblem {
-    fn new(target: &str, kind: ProblemKind, reason: String) -> ScheduleProblem {
-        ScheduleProblem { target: (!target.is_empty()).then(|| target.to_owned()), kind, reason }
+    pub(crate) fn new(target: &str, kind: ProblemKind, reason: String) -> ScheduleProblem {
+        let target = (!target.is_empty()).then(|| target.to_owned());
+        ScheduleProblem { target, kind, reason, ended_ms: None, node: None }
+    }
+
+    /// Says when and where the run ended, if that is known.
+    #[cfg(feature = "cluster")]
+    pub fn ending(&self) -> Option<String> {
+        let time = jiff::Timestamp::from_second(self.ended_ms?.div_euclid(1_000)).ok()?;
+        let node = self.node.as_ref().map(|node| crate::base::escape::escape(node.as_bytes()));
+        Some(node.map_or_else(|| format!("at {time}"), |node| format!("at {time} on {node}")))
     }
 }
 
@@ -189,7 +206,7 @@ impl OrchestratorState {
 
 impl<'a> Inspection<'a> {
     fn problems(&mut self) -> Vec<ScheduleProblem> {
-        let mut problems = Vec::new();
+        let (mut problems, mut failures) = (Vec::new(), None);
         let succeeded_ms = self.entry.targets.values().filter_map(|t| t.last_success_ms).max();
         for (name, target) in &self.entry.targets {
             if problems.len() >= STATUS_ITEMS_MAX {
@@ -207,7 +224,13 @@ impl<'a> Inspection<'a> {
                 RunState::Cancelled => (ProblemKind::Failed, "the last run was cut off"),
                 _ => (ProblemKind::Failed, "the last run failed"),
             };
-            problems.push(ScheduleProblem::new(name, kind, format!("{summary}: {cause}")));
+            let failures = failures.get_or_insert_with(|| self.recorded_failures());
+            let record = failures.get(&(name.as_str(), *state as u8));
+            problems.push(ScheduleProblem {
+                ended_ms: record.map(|record| record.ended_ms),
+                node: record.and_then(|record| record.node.clone()),
+                ..ScheduleProblem::new(name, kind, format!("{summary}: {cause}"))
+            });
         }
         if let Some(reason) = self.standstill() {
             problems.push(ScheduleProblem::new("", ProblemKind::Missed, reason));
@@ -218,6 +241,12 @@ impl<'a> Inspection<'a> {
         // What is wrong now replaces what went wrong before.
         let latest = problems.into_iter().map(|problem| (problem.target.clone(), problem));
         latest.collect_tree::<BTreeMap<_, _>>().into_values().take(STATUS_ITEMS_MAX).collect()
+    }
+
+    /// Returns the latest record of each target and final state, other than a success.
+    fn recorded_failures(&self) -> BTreeMap<(&'a str, u8), &'a HistoryRecord> {
+        let failures = self.entry.history.iter().filter(|r| r.state != RunState::Succeeded);
+        failures.map(|record| ((record.target.as_str(), record.state as u8), record)).collect_tree()
     }
 
     fn runs(&self) -> impl Iterator<Item = &'a Run> + use<'a> {

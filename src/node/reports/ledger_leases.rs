@@ -42,6 +42,19 @@ pub struct LedgerLease {
     pub candidates: Vec<String>,
 }
 
+impl LedgerLease {
+    /// Returns whether a report's list is so long that leases may have been left out.
+    pub(crate) fn may_be_truncated(leases: &[LedgerLease]) -> bool {
+        let bytes: usize = leases.iter().map(LedgerLease::name_bytes).sum();
+        let longest = leases.iter().map(LedgerLease::name_bytes).max().unwrap_or(0);
+        leases.len() >= LEASES_MAX || bytes + longest > NAME_BYTES_MAX
+    }
+
+    fn name_bytes(&self) -> usize {
+        self.gate.len() + self.lease_key.len()
+    }
+}
+
 /// Returns up to 500 leases. Leases without a holder come first. Returns `None` if the node has no
 /// copy of the ledger, or has stopped.
 pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
@@ -58,7 +71,7 @@ pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
     leases.truncate(LEASES_MAX);
     let mut bytes = 0;
     leases.retain(|lease| {
-        bytes += lease.gate.len() + lease.lease_key.len();
+        bytes += lease.name_bytes();
         bytes <= NAME_BYTES_MAX
     });
     for lease in &mut leases {

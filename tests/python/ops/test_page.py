@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -26,6 +27,9 @@ UNREACHABLE = "This server is unreachable."
 OPEN_FIRST_ROWS = """
 for (const row of document.querySelectorAll("tr:first-child .expander")) row.click();
 """
+PRESS_PAUSE = "document.querySelector('header .tool').click();"
+CHANGE_VISIBILITY = "document.dispatchEvent(new Event('visibilitychange'));"
+STATE = "return ['h1', 'header .state'].map((s) => document.querySelector(s).innerText.trim())"
 WIDTH = "return document.documentElement.scrollWidth"
 WITHOUT_EACH_FIELD = r"""
 const [scenarios, done] = arguments;
@@ -164,6 +168,25 @@ def test_unreachable_server_is_reported(browser: Browser, server: StatusServer) 
     browser.wait("title", "● orders: Healthy.")
 
 
+def test_pause_keeps_an_outage_on_screen(browser: Browser, server: StatusServer) -> None:
+    show(browser, server, "healthy")
+    make_unreachable(browser, server)
+    for action in PRESS_PAUSE, PRESS_PAUSE, CHANGE_VISIBILITY:
+        assert browser.execute_script(action + STATE) == [UNREACHABLE, "not live"]
+        assert UNREACHABLE in browser.title
+
+
+def test_old_status_is_not_live(browser: Browser, server: StatusServer) -> None:
+    show(browser, server, "healthy")
+    assert browser.execute_script(PRESS_PAUSE + STATE) == ["Healthy.", "paused"]
+    assert "as of" in browser.title
+    server.unreachable = True
+    time.sleep(3)
+    assert browser.execute_script(PRESS_PAUSE + STATE)[0] in ("Health unknown.", UNREACHABLE)
+    server.unreachable = False
+    browser.wait("h1", "Healthy.")
+
+
 def test_groups_show_positions_lag_and_errors(browser: Browser, server: StatusServer) -> None:
     show(browser, server, "healthy")
     for text in ("floor 917:5200", "a failover may lose 7 s", "917:5230", "0.2 s", "in sync"):
@@ -240,6 +263,9 @@ def test_page_prompts_for_a_token(browser: Browser, server: StatusServer) -> Non
     browser.get(f"{server.url}/healthy/")
     browser.wait("h1", "This server requires a token")
     submit_token("wrong")
+    browser.wait(".login", "Invalid token")
+    submit_token("“right”")
+    browser.refresh()
     browser.wait(".login", "Invalid token")
     submit_token("right")
     browser.wait("h1", "Healthy.")

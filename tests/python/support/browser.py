@@ -73,6 +73,14 @@ class Browser(webdriver.Chrome):
         """Waits until a matching element contains ``text``. Fails after ``LIMIT``."""
         self.execute_async_script(WAIT, selector, text)
 
+    def click(self, selector: str) -> None:
+        self.find_element("css selector", selector).click()
+
+    def search(self, text: str) -> None:
+        """Pastes ``text`` into the status page's search field, replacing its contents."""
+        self.execute_script("document.querySelector('.find').select()")
+        self.execute_cdp_cmd("Input.insertText", {"text": text})
+
     def requests(self) -> list[str]:
         """Returns the URLs requested since the last call."""
         events = [json.loads(entry["message"])["message"] for entry in self.get_log("performance")]

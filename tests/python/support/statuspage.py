@@ -95,10 +95,10 @@ class _Handler(BaseHTTPRequestHandler):
             self._respond(401, "text/plain", b"")
             return
         response = self.server.statuses[name]
-        if path == "status/locks":
+        if path == "status/search":
             locks = [*(response["locks"] or []), *self.server.search_only_locks]
-            prefix, limit = query["prefix"][0], int(query["limit"][0])
-            response = {"locks": [lock for lock in locks if lock["key"].startswith(prefix)][:limit]}
+            locks = [lock for lock in locks if lock["key"].startswith(query["text"][0])]
+            response = {"locks": {"rows": locks}, "schedules": {"rows": []}, "groups": {"rows": []}}
         self._respond(200, "application/json", json.dumps(response).encode())
 
     def _respond(self, status: int, kind: str, body: bytes) -> None:

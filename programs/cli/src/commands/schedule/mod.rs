@@ -205,7 +205,8 @@ fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
         out.text(format_args!("paused until {}: {note}", until.as_deref().unwrap_or("resumed")))?;
     }
     for problem in &schedule.problems {
-        out.text(format_args!("problem: {problem}"))?;
+        let ending = problem.ending().map(|ending| format!(" ({ending})")).unwrap_or_default();
+        out.text(format_args!("problem: {problem}{ending}"))?;
     }
     print_runs(&schedule.runs, "no active runs", out)
 }
