@@ -34,7 +34,7 @@ def test_demo_passes_without_the_python_package(tmp_path):
 
 @pytest.mark.parametrize("target", ["demo", "test"])
 def test_everything_that_is_missing_is_named_before_any_build(tmp_path, target):
-    for name in ("cut", "dirname", "id", "make", "nproc", "sed", "sort"):
+    for name in ("cut", "dirname", "id", "make", "nproc", "sed", "sort", "uname"):
         (tmp_path / name).symlink_to(shutil.which(name))
     result = subprocess.run(
         ["make", target],

@@ -71,6 +71,11 @@ async def test_lock_loss_is_reported(node):
     assert (events[0].kind, events[0].key) == ("lost", b"k")
 
 
+def places(node, waits):
+    """Returns how many places a session's exclusive waits take in the queue of a lock."""
+    return waits if node._sync.status()["engine"] == "memory" else 1
+
+
 async def test_hundred_waiters_are_granted_in_fifo_order(node):
     held = await node.acquire("k")
     order = []
@@ -80,7 +85,7 @@ async def test_hundred_waiters_are_granted_in_fifo_order(node):
             order.append(n)
 
     workers = [asyncio.create_task(worker(n)) for n in range(100)]
-    await wait_until_async(lambda: node._sync.holder("k").waiters == 100)
+    await wait_until_async(lambda: node._sync.holder("k").waiters == places(node, 100))
     await held.release()
     await asyncio.wait_for(asyncio.gather(*workers), LIMIT)
     assert order == list(range(100)), "first come, first served"
@@ -90,7 +95,7 @@ async def test_hundred_waiters_are_granted_in_fifo_order(node):
 async def test_cancelled_waiter_leaks_no_lock(node):
     held = await node.acquire("k")
     waits = [asyncio.create_task(node.acquire("k")) for _ in range(10)]
-    await wait_until_async(lambda: node._sync.holder("k").waiters == 10)
+    await wait_until_async(lambda: node._sync.holder("k").waiters == places(node, 10))
     for wait in waits:
         wait.cancel()
     results = await asyncio.gather(*waits, return_exceptions=True)

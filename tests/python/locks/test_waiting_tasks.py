@@ -1,4 +1,4 @@
-"""Many tasks of a session wait for one lock, with a certificate and the default quotas."""
+"""Many tasks of a session wait for one lock, with a certificate and so with a quota."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ TASKS = 150
 
 @pytest.fixture(scope="module")
 def connect(tmp_path_factory):
-    with TlsCluster(tmp_path_factory.mktemp("waiters"), 1, **PATIENT) as cluster:
+    with TlsCluster(
+        tmp_path_factory.mktemp("waiters"), 1, max_waiters_per_key=100, **PATIENT
+    ) as cluster:
         settings = {"node_id": "app", **cluster.ca.client("app"), **PATIENT}
         yield lambda: tenure.aio.connect(cluster.addresses, **settings)
 

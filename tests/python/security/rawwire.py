@@ -143,8 +143,10 @@ def hello(
     party = number(1 if node is None else 0) + text(name)
     role = 2 if node is None else 0
     boot = int.from_bytes(os.urandom(8), "little")
+    # A node must support the cluster's feature level, whatever that is.
+    level = 1 if node is None else 100
     who = (
-        number(1 if node is None else 2)
+        number(level)
         + number(1)
         + text(cluster)
         + number(0)
