@@ -1,8 +1,10 @@
 // A key-value server on RocksDB with automatic failover: a complete ReplicaHost for both modes.
-// Run three of them, and create their group:
+// Build it, run three of them, each in a directory that exists, and create their group:
 //
-//     replicated_store CLUSTER NAME DIRECTORY IP:PORT [ADVERTISED_IP:PORT]
+//     cmake -B build -DCMAKE_PREFIX_PATH="$prefix" && cmake --build build
+//     build/replicated_store CLUSTER NAME DIRECTORY IP:PORT [ADVERTISED_IP:PORT]
 //     tenure group create g1 --replicas a,b,c --wait
+//     tenure group status g1 --wait
 //
 // conformance.py has a client.
 #include <fcntl.h>
