@@ -107,7 +107,7 @@ fn summary_is_partial_only_if_the_copy_knows_all_other_targets() {
     let read = |known: Option<KnownTargets>| -> ScheduleSummary {
         let query = OrchQuery::Changes(ChangeCursor::default(), known.map(|known| vec![known]));
         let result = simulation.orchestrator().query(query).unwrap();
-        let OrchQueryResult::Changes(mut changes) = result else { panic!("{result:?}") };
+        let OrchQueryResult::Changes(mut changes) = result else { unreachable!("{result:?}") };
         changes.schedules.remove(0)
     };
     next_task(&simulation, FIRST_TICK_MS).unwrap().finish(Ok(()));
