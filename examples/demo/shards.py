@@ -130,8 +130,9 @@ class Demo:
                 hit = self.cluster.step(migration) == step
             successor = self.cluster.wait_primary(group, other_than=killed.name)
             gap = time.monotonic() - died
-            end = self.cluster.finish(migration)["end"]
+            # A migration waits until all replicas of its groups are running.
             killed.start()
+            end = self.cluster.finish(migration)["end"]
             self.cluster.wait_in_sync(group)
             if hit:
                 break

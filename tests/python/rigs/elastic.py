@@ -275,7 +275,7 @@ class Counters:
         self.keys = [f"{name}:{number}" for number in range(keys)]
         self.last = dict.fromkeys(self.keys, 0)
         self.lost: list[str] = []
-        self.errors: list[redis.RedisError] = []
+        self.errors: list[Exception] = []
         # Completion time and latency of each increment, in seconds.
         self.times: list[tuple[float, float]] = []
         self._returned: dict[str, set[int]] = {key: set() for key in self.keys}
@@ -294,7 +294,8 @@ class Counters:
                 started = time.monotonic()
                 try:
                     value = int(client.incr(key))
-                except redis.RedisError as error:
+                # The second is not a RedisError. It means that no server has answered.
+                except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
                     self.errors.append(error)
                     self._stop.wait(0.05)
                     continue
