@@ -138,7 +138,9 @@ def asyncio_waiters(t: Trial) -> None:
             await lock.acquire()
             with t.phase("queue"):
                 tasks = [asyncio.create_task(take_turn()) for _ in range(t.size)]
-                while (await node.holder("k")).waiters < t.size:
+                # In a cluster, only the first task has a place in the lock's queue.
+                await asyncio.sleep(0)
+                while (await node.holder("k")).waiters == 0:
                     assert not tasks[-1].done(), tasks[-1]
                     await asyncio.sleep(0.05)
             with t.phase("idle"):

@@ -6,8 +6,8 @@
 //! only applied requests. The member therefore also tracks the demand of the requests it has
 //! admitted but not yet applied, so that a client cannot exceed its quota by pipelining requests.
 //!
-//! A follower's copy of the ledger may be stale, and a follower does not know what the other members
-//! have admitted. The leader therefore admits each forwarded operation again.
+//! A follower's copy of the ledger may be stale, and a follower does not know what the other
+//! members have admitted. The leader therefore admits each forwarded operation again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

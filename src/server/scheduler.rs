@@ -26,7 +26,7 @@ use crate::net::{Connection, InputTurn};
 /// Maximum number of concurrent client RPCs. Each RPC occupies one of the runtime's blocking
 /// threads. The limit leaves threads for RPCs from other members.
 pub(super) const CALLS_MAX: usize = 128;
-/// An RPC takes a slot for each this many bytes. Its thread decodes it, into up to 24 times as much.
+/// The bytes of an RPC that take one slot. Decoding makes them up to 24 times as large.
 const SLOT_BYTES: usize = 64 << 10;
 /// Maximum number of in-flight linearizable reads per connection.
 const READS_IN_FLIGHT: usize = 32;

@@ -408,7 +408,7 @@ pub struct Permit {
     /// that changes in a forked child.
     generation: u64,
     inner: Mutex<Option<gate::Permit>>,
-    /// Whether `precommit` has told the host not to write. A late renewal must not undo that.
+    /// Whether `precommit` has forbidden the host to write. A late renewal must not undo that.
     is_rejected: AtomicBool,
 }
 

@@ -77,8 +77,8 @@ pub enum Action {
         /// The successor [default: an in-sync replica]
         #[arg(long, value_name = "NODE")]
         to: Option<Id>,
-        /// Proceed even if the cluster is too slow for the lease, or if another replica has a better
-        /// copy than the first primary
+        /// Proceed even if the cluster is too slow for the lease, or if another replica has a
+        /// better copy than the first primary
         #[arg(long)]
         force: bool,
         /// Maximum time to wait for the new primary
