@@ -716,8 +716,8 @@ impl From<OrchOutcome> for Error {
             OrchOutcome::Limit { max: RECORD_BYTES_MAX } => Error::new(
                 Status::Limit,
                 "cannot add a run or a target: the bytes in the records of schedules have reached \
-                 their limit, or the quota of the schedule's author; remove schedules that have many \
-                 targets or failed tasks",
+                 their limit, or the quota of the schedule's author; remove schedules that have \
+                 many targets or failed tasks",
             ),
             OrchOutcome::Limit { max } => Error::new(
                 Status::Limit,

@@ -198,7 +198,7 @@ pub(in crate::node) struct Grants {
     /// The same for the grants that are renewed manually. It implies `has_grants`.
     has_manual_grants: AtomicBool,
     /// Called with a stripe locked, when `has_manual_grants` becomes true.
-    pub(super) on_manual_grant: Option<Box<dyn Fn() + Send + Sync>>,
+    on_manual_grant: Box<dyn Fn() + Send + Sync>,
     /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Removing a grant
     /// does not raise the value, which is reset only when no grant is left. Same locking rules as
     /// `has_grants`.
@@ -211,14 +211,14 @@ pub(in crate::node) struct Grants {
 }
 
 impl Grants {
-    pub(super) fn new(session_ttl_ns: u64) -> Grants {
+    pub(super) fn new(session_ttl_ns: u64, on_manual_grant: Box<dyn Fn() + Send + Sync>) -> Grants {
         Grants {
             stripes: Default::default(),
             renewed: Mutex::default(),
             last_renewal: Default::default(),
             has_grants: AtomicBool::new(false),
             has_manual_grants: AtomicBool::new(false),
-            on_manual_grant: None,
+            on_manual_grant,
             min_ttl_ns: AtomicU64::new(0),
             session_ttl_ns,
             owners: Arc::default(),
@@ -297,9 +297,7 @@ impl Grants {
     fn record_first_manual_grant(&self) {
         self.has_grants.store(true, SeqCst);
         self.has_manual_grants.store(true, SeqCst);
-        if let Some(notify) = &self.on_manual_grant {
-            notify();
-        }
+        (self.on_manual_grant)();
     }
 
     /// Returns false only if no grant is renewed manually.
@@ -690,7 +688,7 @@ mod tests {
     // Regression test for a bug that the simulator found with seed 26.
     #[test]
     fn session_renewal_does_not_refresh_a_grant_whose_notification_was_delayed() {
-        let g = Grants::new(60 * S);
+        let g = Grants::new(60 * S, Box::new(|| ()));
         g.renewed(at(5 * S), at(5 * S));
         assert!(!g.is_fresh(2 * S, EARLIEST_START, at(5 * S)), "it may have expired at 2 s");
         assert!(g.is_fresh(60 * S, EARLIEST_START, at(5 * S)), "it lasts as long as the session");
@@ -698,7 +696,7 @@ mod tests {
 
     #[test]
     fn shorter_renewal_counts_although_the_session_is_about_to_end() {
-        let g = Grants::new(3 * S);
+        let g = Grants::new(3 * S, Box::new(|| ()));
         assert!(g.add(key(), Token(1), 20 * S, LeaseStart::Own(at(0)), RenewalMode::Manual));
         g.begin_renewal(Token(1), 2 * S, at(2 * S));
         g.renewed(at(2 * S), at(2 * S));
@@ -707,7 +705,7 @@ mod tests {
 
     #[test]
     fn renewals_and_keeper_rounds_do_not_scan_healthy_grants() {
-        let g = Grants::new(10 * S);
+        let g = Grants::new(10 * S, Box::new(|| ()));
         g.renewed(at(0), at(0));
         (1..=10_000).for_each(|token| {
             assert!(g.add(key(), Token(token), 10 * S, EARLIEST_START, RenewalMode::Session))
@@ -732,7 +730,7 @@ mod tests {
             |g| assert_eq!(g.take_all().len(), 1),
         ];
         for end in endings {
-            let g = Grants::new(u64::MAX);
+            let g = Grants::new(u64::MAX, Box::new(|| ()));
             g.add(key(), Token(1), 2 * S, EARLIEST_START, RenewalMode::Session);
             g.set_owner(Token(1), 7);
             assert_eq!(g.acquire_nested(key(), 7, at(S)), Some(Token(1)));
@@ -743,7 +741,7 @@ mod tests {
 
     #[test]
     fn lease_starts_at_send_time_and_expires_early() {
-        let g = Grants::new(u64::MAX);
+        let g = Grants::new(u64::MAX, Box::new(|| ()));
         g.renewed(at(5 * S), at(5 * S));
         g.add(key(), Token(1), 10 * S, EARLIEST_START, RenewalMode::Session);
         assert_eq!(g.remaining_ns(Token(1), at(5 * S)), Some(10 * S * 99 / 101));
@@ -758,7 +756,7 @@ mod tests {
 
     #[test]
     fn session_renewal_does_not_extend_individual_deadline() {
-        let g = Grants::new(u64::MAX);
+        let g = Grants::new(u64::MAX, Box::new(|| ()));
         g.renewed(at(0), at(0));
         g.add(key(), Token(1), 10 * S, LeaseStart::Own(at(5 * S)), RenewalMode::Session);
         g.renewed(at(9 * S), at(9 * S));
@@ -775,7 +773,7 @@ mod tests {
 
     #[test]
     fn old_session_renewal_does_not_shorten_new_grant() {
-        let g = Grants::new(u64::MAX);
+        let g = Grants::new(u64::MAX, Box::new(|| ()));
         g.renewed(at(0), at(0));
         g.add(
             key(),
@@ -792,7 +790,7 @@ mod tests {
 
     #[test]
     fn each_alert_is_reported_once() {
-        let g = Grants::new(u64::MAX);
+        let g = Grants::new(u64::MAX, Box::new(|| ()));
         g.renewed(at(0), at(0));
         g.add(key(), Token(7), 9 * S, EARLIEST_START, RenewalMode::Session);
         assert_eq!(g.take_alerts(at(S)), []);
@@ -817,7 +815,7 @@ mod tests {
 
     #[test]
     fn alerts_are_sorted_by_token() {
-        let g = Grants::new(u64::MAX);
+        let g = Grants::new(u64::MAX, Box::new(|| ()));
         g.renewed(at(0), at(0));
         // All tokens map to the same stripe.
         let tokens: Vec<_> = (0..40).map(|i| Token(7 + i * STRIPES as u64)).collect();
@@ -836,7 +834,7 @@ mod tests {
 
     #[test]
     fn expiry_on_one_clock_is_reported_as_disagreement() {
-        let g = Grants::new(u64::MAX);
+        let g = Grants::new(u64::MAX, Box::new(|| ()));
         g.renewed(at(0), at(0));
         g.add(key(), Token(7), 9 * S, EARLIEST_START, RenewalMode::Session);
         // Simulate a suspend, during which BOOTTIME advances and MONOTONIC_RAW does not.
@@ -854,7 +852,7 @@ mod tests {
 
     #[test]
     fn minimum_ttl_survives_concurrent_removal() {
-        let g = std::sync::Arc::new(Grants::new(u64::MAX));
+        let g = std::sync::Arc::new(Grants::new(u64::MAX, Box::new(|| ())));
         g.renewed(at(0), at(0));
         let adders: Vec<_> = (0..4u64)
             .map(|t| {

@@ -215,10 +215,9 @@ impl SessionState {
         } else {
             u64::from(ttl_ms) * NS_PER_MS
         };
-        let (mut grants, shared) = (Grants::new(session_ttl_ns), context.clone());
+        let shared = context.clone();
         // The keeper's next round is soon enough, so it is not woken.
-        grants.on_manual_grant =
-            Some(Box::new(move || _ = lock(&shared.urgent_sessions).insert(serial)));
+        let on_manual_grant = Box::new(move || _ = lock(&shared.urgent_sessions).insert(serial));
         SessionState {
             context: context.clone(),
             observer,
@@ -242,7 +241,7 @@ impl SessionState {
             unconfirmed: Mutex::default(),
             audit: Mutex::default(),
             overwrites: Mutex::default(),
-            grants,
+            grants: Grants::new(session_ttl_ns, on_manual_grant),
             clock_check: Mutex::default(),
             opened_signal: Default::default(),
             woken_on_open: Mutex::default(),

@@ -76,10 +76,10 @@ def saved(tmp_path_factory):
 def test_snapshot_larger_than_a_frame_contains_every_acknowledged_grant(tmp_path):
     file = tmp_path / "backup/snapshot"
     file.parent.mkdir()
-    file.write_text("an older backup")
     # The member snapshots and purges its log meanwhile.
     address, settings = free_address(), {"snapshot_bytes": 1 << 20, "session_ttl": LIMIT}
     with sole_member(tmp_path / "a", address, **settings) as node:
+        succeeds("save", file, "--connect", address)
         grants = [node.acquire(f"{n:01000}", metadata="m" * 1000) for n in range(600)]
         result = succeeds("save", file, "--connect", address)
     assert (result["locks"], result["last_token"]) == (len(grants), grants[-1].token)

@@ -216,7 +216,9 @@ def test_lock_is_released_once_the_step_ends(start, service, successor, api, key
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_command_keeps_the_lock_until_its_program_exits(start, service, successor, number):
     code = f"import signal; signal.signal({number:d}, lambda *_: print('signal'))"
-    code += "; print('up'); input()"
+    # Python would not handle a signal that arrives just before a blocking read.
+    code += "; import os, select; os.write(1, b'up\\n')"
+    code += "\nwhile not select.select([0], [], [], 0.05)[0]: pass"
     arguments = ["lock", "--connect", service.address, "k", "--", sys.executable, "-c", code]
     job = start(command=[*COMMAND, *arguments])
     job.expect("up")
