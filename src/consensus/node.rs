@@ -46,7 +46,7 @@ use crate::base::text::variant_names;
 use crate::base::thread::{self, JoinHandle};
 use crate::base::timekeeping::{self, TimingCriticalGuard};
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Clock, Error, Result, Status as Code, process};
+use crate::base::{Clock, Error, FeatureLevel, Result, Status as Code, process};
 use crate::ledger::{CommandSource, Ledger, Query, QueryResult, Request, WatchRegistry};
 use crate::net::{AdminCommand, MemberHealth};
 use crate::store::{ClockMarkFile, LogStore, StateStore};
@@ -508,6 +508,12 @@ impl Consensus {
     /// See [`Consensus::query`]. Also any storage error.
     pub fn export_snapshot(&self) -> Result<Vec<Vec<u8>>> {
         self.run(audit::export_snapshot(self.core.clone(), self.own_source()))
+    }
+
+    /// Returns the feature level of the local ledger, or `None` until the bootstrap has chosen it.
+    pub fn ledger_level(&self) -> Option<FeatureLevel> {
+        let state = &self.core.shared.live().state;
+        (state.roster.incarnation() != 0).then(|| state.ledger.level())
     }
 
     /// Reads the locally applied ledger, which may be stale. `body` must be brief, because entries

@@ -67,8 +67,9 @@ pub struct StorageStatus {
     /// Number of log entries that could not be decoded since the engine was opened.
     pub skipped_entries: u64,
     /// Minimum feature level that a release needs to read the ledger. A feature level identifies
-    /// the set of operations that a release can decode.
-    pub ledger_level: FeatureLevel,
+    /// the set of operations that a release can decode. `None` on a member of a cluster that has
+    /// not yet been bootstrapped, because that step chooses the level.
+    pub ledger_level: Option<FeatureLevel>,
     /// The digests of the ledger's decisions at a few recent log indexes.
     pub decision_digests: BTreeMap<u64, DecisionDigest>,
 }

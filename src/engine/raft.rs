@@ -733,7 +733,7 @@ impl Backend for RaftEngine {
             is_full: self.consensus.is_disk_full(),
             is_marked: lock(&self.dir).as_ref().is_none_or(DataDir::is_marked),
             skipped_entries: self.consensus.skipped_entries(),
-            ledger_level: self.consensus.read_local(Ledger::level),
+            ledger_level: self.consensus.ledger_level(),
             decision_digests: checkpoints.map(|at| (at.index, at.digest)).collect_tree(),
         })
     }

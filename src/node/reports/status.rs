@@ -47,7 +47,7 @@ pub struct NodeStatus {
     /// Feature level of this release. Increases with each release that adds operations or messages.
     pub level: u16,
     /// The ledger's feature level, and the first release with that level. Increases when an upgrade
-    /// is finished. Present only on members and durable nodes.
+    /// is finished. Present only on durable nodes, and on members once the cluster has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ledger_level: Option<(u16, &'static str)>,
     /// Digests of the ledger's decisions in hexadecimal, by log index. All members must have the
@@ -140,12 +140,13 @@ pub(in crate::node) fn of(core: &NodeCore) -> NodeStatus {
         Err(e) if e.status() == Status::Closed => NodeLifecycle::Closed,
         Err(_) => NodeLifecycle::Poisoned,
     };
+    let ledger_level = storage.as_ref().and_then(|storage| storage.ledger_level);
     let digests = storage.iter().flat_map(|storage| &storage.decision_digests);
     #[cfg_attr(not(feature = "cluster"), expect(unused_mut))]
     let mut status = NodeStatus {
         version: env!("CARGO_PKG_VERSION"),
         level: FeatureLevel::supported().0,
-        ledger_level: storage.as_ref().map(|s| (s.ledger_level.0, s.ledger_level.release())),
+        ledger_level: ledger_level.map(|level| (level.0, level.release())),
         decision_digests: digests
             .map(|(at, digest)| (*at, format!("{:016x}", digest.0)))
             .collect_tree(),

@@ -72,6 +72,8 @@ def test_bootstrap_expect_works_with_tls_and_reports_the_wait(tmp_path):
         reason = "found 2 of the 3 nodes that `bootstrap_expect` requires (n0, n1)"
         wait_until(lambda: reason in (cluster[1].view()["waiting_reason"] or ""), "the status")
         wait_until(lambda: reason in cluster[1].log.read_text(), "the log gives the reason")
+        # A level below the members' own would be reported as an unfinished upgrade.
+        assert "ledger_level" not in cluster[1].status()
         cluster.members.append(cluster.start_member("n2", addresses[2]))
         wait_until_healthy(cluster)
         assert cluster[1].view()["waiting_reason"] is None
