@@ -12,8 +12,9 @@
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use super::escape::shell_quote;
 use super::process::Credentials;
 use super::{Error, Result, Status, platform};
 
@@ -58,7 +59,34 @@ pub(super) fn open(path: &Path, protection: Protection) -> Result<File> {
 }
 
 fn read_error(path: &Path, cause: &std::io::Error) -> Error {
-    Error::io(format_args!("cannot read {}", path.display()), cause)
+    explain_denial(Error::io(format_args!("cannot read {}", path.display()), cause), path, [])
+}
+
+/// Adds the remedy to an error, if access was denied and another user owns `path` or one of the
+/// files in it. That is how a command leaves them when root has run it for a service.
+pub(crate) fn explain_denial(
+    error: Error,
+    path: &Path,
+    files: impl IntoIterator<Item = PathBuf>,
+) -> Error {
+    if error.os_errno() != libc::EACCES {
+        return error;
+    }
+    let user = rustix::process::geteuid().as_raw();
+    let foreign = [path.to_owned()].into_iter().chain(files).find_map(|file| {
+        let owner = file.metadata().ok()?.uid();
+        (owner != user).then_some((file, owner))
+    });
+    let Some((file, owner)) = foreign else { return error };
+    let owner = if owner == ROOT { "root".to_owned() } else { format!("user {owner}") };
+    let chown = if path.is_dir() { "chown -R" } else { "chown" };
+    let message = format!(
+        "{}; {} is owned by {owner}, but the process runs as user {user}; run {chown} {user} {}",
+        error.message(),
+        file.display(),
+        shell_quote(&path.to_string_lossy())
+    );
+    Error::new(error.status(), message).with_errno(error.os_errno())
 }
 
 /// Checks the data directory at the canonical `path`.

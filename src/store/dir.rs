@@ -15,7 +15,7 @@
 //! file*, a copy of the identity file in the parent directory; see [`super::marker`].
 
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,7 +26,6 @@ use super::marker::{Marker, MarkerState, MarkerUse, StaleMarker, is_denied};
 use super::overlay::DiskOverlay;
 use super::reserve::{BALLAST, is_out_of_space};
 use crate::base::codec::{self, Decode, Encode};
-use crate::base::escape::shell_quote;
 use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, permissions};
 
 const IDENTITY: &str = "identity";
@@ -379,26 +378,10 @@ fn locate(path: &Path) -> Result<(PathBuf, String)> {
 /// Adds the remedy to an error, if the cause is that another user owns the directory at `path`, or
 /// a file in it. A restore or a recovery by root leaves the directory so.
 fn explain_denial(path: &Path, error: Error) -> Error {
-    if error.os_errno() != libc::EACCES {
-        return error;
-    }
-    let user = rustix::process::geteuid().as_raw();
     let files = path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     let files =
         files.filter(|file| file.file_name().and_then(|n| n.to_str()).is_some_and(is_data_file));
-    let foreign = [path.to_owned()].into_iter().chain(files).find_map(|file| {
-        let owner = file.metadata().ok()?.uid();
-        (owner != user).then_some((file, owner))
-    });
-    let Some((file, owner)) = foreign else { return error };
-    let owner = if owner == 0 { "root".to_owned() } else { format!("user {owner}") };
-    let message = format!(
-        "{}; {} is owned by {owner}, but the process runs as user {user}; run chown -R {user} {}",
-        error.message(),
-        file.display(),
-        shell_quote(&path.to_string_lossy())
-    );
-    Error::new(error.status(), message).with_errno(error.os_errno())
+    permissions::explain_denial(error, path, files)
 }
 
 /// Rejects a directory if another user can modify its content, or may have created that content.

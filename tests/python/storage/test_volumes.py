@@ -171,3 +171,15 @@ def test_error_names_the_owner_of_a_directory_that_root_has_written(
     assert "is owned by root" in cause
     subprocess.run(remedy.split()[:4], check=True)
     assert "token" in run_node(**settings)
+
+
+@pytest.mark.parametrize("setting", ["tls_key", "secret_file"])
+def test_error_names_the_owner_of_a_secret_that_root_has_written(root, run_node, setting):
+    apply_fs_group(create_disk(root / "data"), FS_GROUP)
+    files = secret_settings(root, 0o440, use_tls=setting == "tls_key")
+    files[setting].chmod(0o600)
+    settings = {"data_dir": root / "data/a", **member_settings(), **files}
+    cause, remedy = run_node(**settings)["error"].split("; run ")
+    assert f"{files[setting]} is owned by root" in cause
+    subprocess.run(remedy.split()[:3], check=True)
+    assert "token" in run_node(**settings)
