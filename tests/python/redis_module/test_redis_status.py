@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 
 import pytest
@@ -110,7 +111,8 @@ def test_discovery_accepts_the_names_of_valkey(start_group):
     ]:
 
         def agree(names=(ours, theirs), arguments=arguments):
-            first, second = (call(sentinel, "SENTINEL", name, *arguments) for name in names)
-            return first and first == second
+            replies = (repr(call(sentinel, "SENTINEL", name, *arguments)) for name in names)
+            first, second = (re.sub(r"'role-reported-time', '\d+'", "", r) for r in replies)
+            return "127." in first and first == second
 
         wait_for(agree, theirs)

@@ -48,9 +48,9 @@ UNSUPPORTED = {
 }
 
 
-@pytest.fixture(scope="module", params=PROGRAMS)
+@pytest.fixture(params=PROGRAMS)
 def groups(request, tmp_path_factory):
-    """A group under Sentinel, and one under Tenure."""
+    """A group under Sentinel, and one under Tenure. Each test has its own, since one kills them."""
     native.built(MODULE, "redis-module")
     program = PROGRAMS[request.param]
     assert shutil.which(program), "`make test-all PARTS=redis` installs it"
@@ -92,8 +92,16 @@ def test_every_command_is_compared_or_unsupported(groups):
 
 
 def test_replies_have_the_same_types_and_fields(groups):
-    wait_for(lambda: len(call(groups[1].sentinels[0], "SENTINEL", "REPLICAS", GROUP)) == 2, "all")
-    real, ours = (shapes(g, [request.split() for request in REQUESTS.split(";")]) for g in groups)
+    def shapes_once_up(group):
+        def attempt():
+            replies = shapes(group, [request.split() for request in REQUESTS.split(";")])
+            # A server that is down, or has not yet synchronized, has another field.
+            is_up = "s-down-time" not in repr(replies)
+            return is_up and len(replies[f"SENTINEL REPLICAS {GROUP}"]) == 2 and replies
+
+        return wait_for(attempt, "all servers to be up")
+
+    real, ours = map(shapes_once_up, groups)
     assert [request for request, reply in ours.items() if isinstance(reply, Exception)] == []
     # An old Sentinel does not know every request.
     real = {request: reply for request, reply in real.items() if not isinstance(reply, Exception)}
