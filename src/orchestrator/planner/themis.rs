@@ -117,10 +117,7 @@ impl ThemisSchedule {
             self.tasks.into_iter().map(|kind| Task { kind, ..Task::default() }).collect();
         for ThemisDependency { task_type, depends_on } in self.task_dependencies {
             let Some(task) = tasks.iter_mut().find(|task| task.kind == task_type) else {
-                let cause = format_args!(
-                    "{task_type:?} is not a task of the schedule",
-                    task_type = excerpt(&task_type)
-                );
+                let cause = format!("{:?} is not a task of the schedule", excerpt(&task_type));
                 return Err(Error::invalid("task_dependencies", cause));
             };
             let dependency = |task| TaskDependency { task, allow_failure: false };

@@ -108,10 +108,7 @@ impl std::str::FromStr for ShardOwner {
 
     fn from_str(text: &str) -> Result<ShardOwner> {
         let Some((group, shards)) = text.split_once('=') else {
-            let cause = format_args!(
-                "{text:?} is not GROUP=SHARDS, such as g1=0-8191",
-                text = excerpt(text)
-            );
+            let cause = format!("{:?} is not GROUP=SHARDS, such as g1=0-8191", excerpt(text));
             return Err(Error::invalid("owners", cause));
         };
         Ok(ShardOwner { group: group.to_owned(), ranges: parse_ranges(shards)? })
