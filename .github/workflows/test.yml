@@ -31,3 +31,14 @@ jobs:
         with:
           tool: cargo-deny,cargo-nextest
       - run: make ${{ matrix.target }}
+
+  # Releases are built with the oldest supported Rust, which rejects some code that 1.95 accepts.
+  oldest-rust:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+      - run: |
+          rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$rust" --profile minimal
+          cargo "+$rust" check --locked
