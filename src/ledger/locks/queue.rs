@@ -93,7 +93,7 @@ impl LockTable {
 
     /// Appends a grant to the key's holder list. For a semaphore, call
     /// [`LockTable::add_semaphore_user`] first.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add_holder(&mut self, entry: u32, record: u32) {
         let key = &mut self.entries[entry];
         if key.first_holder == NONE && key.details == NONE {
@@ -381,6 +381,7 @@ impl LockTable {
     }
 
     /// Removes a voluntarily released grant and processes the wait queue.
+    #[inline(always)]
     pub(super) fn release_grant(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let entry = self.records[record].entry;
         // A multi-key request that the holders do not block is waiting for another key. Checking

@@ -111,6 +111,7 @@ impl LockTable {
     }
 
     /// Returns when and why a grant terminated, or `None` if it is still valid.
+    #[inline(always)]
     pub(super) fn termination(
         &self,
         cx: &OpContext<'_>,
@@ -121,6 +122,7 @@ impl LockTable {
 
     /// Returns a grant's remaining TTL as reported to its holder, in ms. Excludes
     /// [`ROUNDING_MARGIN_MS`].
+    #[inline(always)]
     pub(super) fn remaining(&self, sessions: &Sessions, now: u64, record: u32) -> u64 {
         self.deadline(sessions, record).0.saturating_sub(now + ROUNDING_MARGIN_MS)
     }
