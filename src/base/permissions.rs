@@ -59,7 +59,9 @@ pub(super) fn open(path: &Path, protection: Protection) -> Result<File> {
 }
 
 fn read_error(path: &Path, cause: &std::io::Error) -> Error {
-    explain_denial(Error::io(format_args!("cannot read {}", path.display()), cause), path, [])
+    let error = Error::io(format_args!("cannot read {}", path.display()), cause);
+    // A directory is a mistake in the setting, and may hold the keys of other services.
+    if path.is_dir() { error } else { explain_denial(error, path, []) }
 }
 
 /// Adds the remedy to an error, if access was denied and another user owns `path` or one of the

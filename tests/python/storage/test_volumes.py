@@ -183,3 +183,11 @@ def test_error_names_the_owner_of_a_secret_that_root_has_written(root, run_node,
     assert f"{files[setting]} is owned by root" in cause
     subprocess.run(remedy.split()[:3], check=True)
     assert "token" in run_node(**settings)
+
+
+def test_error_does_not_advise_taking_over_a_directory_that_was_given_as_a_secret(root, run_node):
+    apply_fs_group(create_disk(root / "data"), FS_GROUP)
+    (root / "private").mkdir(mode=0o700)
+    result = run_node(data_dir=root / "data/a", secret_file=root / "private", **member_settings())
+    assert f"cannot read {root / 'private'}" in result["error"]
+    assert "chown" not in result["error"]
