@@ -55,7 +55,9 @@ type Selector = fn(&mut Components) -> (&mut (dyn Component + 'static), Peers<'_
 
 /// Generates the enums that wrap each component's operations, outcomes, queries and snapshot parts.
 macro_rules! components {
-    ($($tag:tt => $name:ident($field:ident: $state:ty) uses [$($peer:ident),*],)*) => {
+    ($(
+        $tag:tt => $name:ident($field:ident: $state:ty) uses [$($peer:ident),*] if $in_use:expr,
+    )*) => {
         /// The state of all components.
         #[derive(Default)]
         pub(super) struct Components {
@@ -155,6 +157,10 @@ macro_rules! components {
             ) -> std::result::Result<ComponentOutcome, Rejection> {
                 Ok(match self {
                     $(ComponentOp::$name(op) => {
+                        // This lets the compiler drop the code of operations that nothing sends.
+                        if !$in_use {
+                            unreachable!("the minimal build omits the senders of this operation");
+                        }
                         ComponentOutcome::$name(runner.run::<$state>(op)?)
                     })*
                 })
@@ -254,17 +260,18 @@ tagged::embed!(ComponentQuery, ComponentQuery::feature_level);
 tagged::embed!(ComponentResult);
 tagged::embed!(ComponentImage);
 
-// The numbers are persisted: never change or reuse one.
+// The numbers are persisted: never change or reuse one. The condition says whether this build has
+// code that sends the component's operations.
 components! {
-    0 => IssuedLeases(issued_leases: IssuedLeases) uses [acl],
-    1 => Schedules(schedules: OrchestratorState) uses [acl],
-    2 => Acl(acl: Acl) uses [],
-    3 => Replication(replication: ReplicationState) uses [acl],
-    4 => Claims(claims: Claims) uses [acl],
-    5 => History(history: History) uses [],
-    6 => Gates(gates: GateCampaigns) uses [acl],
-    7 => Catalog(catalog: CatalogState) uses [acl, schedules],
-    8 => Gossip(gossip: GossipRegistry) uses [],
+    0 => IssuedLeases(issued_leases: IssuedLeases) uses [acl] if true,
+    1 => Schedules(schedules: OrchestratorState) uses [acl] if cfg!(feature = "cluster"),
+    2 => Acl(acl: Acl) uses [] if true,
+    3 => Replication(replication: ReplicationState) uses [acl] if cfg!(feature = "cluster"),
+    4 => Claims(claims: Claims) uses [acl] if true,
+    5 => History(history: History) uses [] if true,
+    6 => Gates(gates: GateCampaigns) uses [acl] if true,
+    7 => Catalog(catalog: CatalogState) uses [acl, schedules] if cfg!(feature = "cluster"),
+    8 => Gossip(gossip: GossipRegistry) uses [] if cfg!(feature = "cluster"),
 }
 
 impl Components {
