@@ -207,7 +207,7 @@ pub struct GateCell<P: Platform = NativePlatform> {
     /// 1 if the gate belongs to a replica group.
     pub is_group: P::U32,
     /// Epoch that the deadlines belong to. It never decreases in a process's own cell. In a shared
-    /// gate, a new owner stores its own epoch, which is 0 if that owner has had no lease yet.
+    /// gate, a new owner replaces it with its own epoch as soon as that owner may write.
     pub epoch: P::U64,
     /// Deadlines in CLOCK_BOOTTIME (or injected clock) nanoseconds.
     pub boottime: DeadlineWindow<P>,

@@ -12,8 +12,8 @@
 //!   barrier. Where membarrier(2) is unavailable, or the writer is in another process, both sides
 //!   use a full fence.
 //! - The publisher clears the old deadlines, stores the epoch, then stores the new deadlines.
-//!   `verdict` reads in the opposite order: deadline, then epoch. If the epoch that `verdict` reads
-//!   is the permit's epoch, the deadline that it read first cannot belong to a later epoch.
+//!   Writers read in the opposite order: deadline, then epoch. The deadline thus never belongs to a
+//!   later epoch, so no write is admitted or confirmed under an epoch that has been drained.
 //! - `finish` computes the verdict *before* it counts the write as finished, so no write is
 //!   confirmed after a drain completes.
 //! - `grace` is an RCU-style grace period: it waits for existing permits without stopping
@@ -115,8 +115,9 @@ pub(super) fn peek<P: Platform>(
     window: &DeadlineWindow<P>,
     clock: impl FnOnce() -> u64,
 ) -> Option<u64> {
-    let epoch = cell.epoch.load(Acquire);
+    // Load the deadline first, or a drained epoch could be paired with its successor's deadline.
     let soft = window.soft.load(Acquire);
+    let epoch = cell.epoch.load(Acquire);
     margin_until(window, soft, clock()).map(|_| epoch)
 }
 
@@ -204,7 +205,8 @@ pub(super) fn retract<P: Platform>(cell: &GateCell<P>) {
 }
 
 /// Publisher side: clears the old deadlines, stores `epoch`, then calls `extend` to store the new
-/// deadlines.
+/// deadlines. The gate must be entitled to write under `epoch`, because a writer that has just read
+/// an old deadline is admitted under it.
 pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl FnOnce()) {
     retract(cell);
     cell.epoch.store(epoch, Release);

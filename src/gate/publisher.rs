@@ -229,9 +229,9 @@ impl Publisher {
         let was_open = self.open && held.is_some();
         self.counters.renewals += u64::from(was_open);
         self.counters.grants += u64::from(!was_open);
-        if self.cell.fields().epoch.load(Relaxed) != epoch {
+        for cell in self.cells().filter(|cell| cell.epoch.load(Relaxed) != epoch) {
             // This only clears the old deadlines and stores the epoch. `refresh` sets the new ones.
-            self.cells().for_each(|cell| protocol::publish(cell, epoch, || {}));
+            protocol::publish(cell, epoch, || {});
         }
         self.clear_start_open();
         self.refresh(now, events);

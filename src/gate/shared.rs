@@ -18,8 +18,8 @@
 //!   full fence between counting a permit and reading the deadline. `tests::model` checks this
 //!   variant too.
 //! - A shared gate has at most one owner. Another process can become the owner only after the
-//!   current owner has shut its gate down or exited. The new owner clears the old deadlines before
-//!   it stores its own epoch.
+//!   current owner has shut its gate down or exited. The new owner clears the old deadlines at
+//!   once, and stores its own epoch when it may write.
 //! - A dead worker acknowledges nothing, so [`SharedGate::reap`] may release its permits.
 
 #![allow(unsafe_code)]
@@ -235,7 +235,11 @@ impl Publisher {
         }
         shared.claim()?;
         let (own, theirs) = (self.cell.fields(), shared.0.fields());
-        protocol::publish(theirs, own.epoch.load(Relaxed), || {});
+        if self.lease.is_some() || self.start_open {
+            protocol::publish(theirs, own.epoch.load(Relaxed), || {});
+        } else {
+            protocol::retract(theirs);
+        }
         theirs.boottime.limit.store(own.boottime.limit.load(Relaxed), Relaxed);
         theirs.reason.store(own.reason.load(Relaxed), Release);
         own.attached.store(shared.as_ptr() as u64, Release);

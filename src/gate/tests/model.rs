@@ -362,8 +362,8 @@ fn closed_gate_confirms_no_write() {
     });
 }
 
-/// The gate is drained, then reopens with a higher epoch. A concurrent write is confirmed under its
-/// own epoch or not at all.
+/// The gate is drained, then reopens with a higher epoch. Once the drain has completed, no write is
+/// admitted or confirmed under the old epoch.
 #[test]
 fn permit_does_not_outlive_drained_epoch() {
     explore(None, || {
@@ -372,9 +372,9 @@ fn permit_does_not_outlive_drained_epoch() {
             let gate = gate.clone();
             thread::spawn(move || {
                 let slot = gate.own();
-                if let Some(epoch) = gate.enter(slot)
-                    && let Some((at, drained)) = gate.finish(slot, epoch)
-                {
+                let Some(epoch) = gate.enter(slot) else { return };
+                assert!(epoch == 2 || !gate.drained.load(Relaxed), "an effect after the drain");
+                if let Some((at, drained)) = gate.finish(slot, epoch) {
                     assert!(epoch == 2 || (!drained && at < 10), "epoch {epoch} held at {at}");
                 }
             })
@@ -464,8 +464,8 @@ fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
 }
 
 /// The owner of a shared gate dies, and its published deadline is time 10. The next owner has no
-/// lease when it takes over, so it publishes epoch 0. That owner later obtains epoch 2. A write
-/// under epoch 1 must not inherit the new deadline.
+/// lease when it takes over, and later obtains epoch 2. A write under epoch 1 must not inherit the
+/// new deadline.
 #[test]
 fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
     explore(Some(3), || {
@@ -478,7 +478,7 @@ fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
                 assert!(epoch == 2 || epoch == 1 && at < 10, "epoch {epoch} was held at {at}");
             }
         });
-        protocol::publish(&gate.cell, 0, || {});
+        protocol::retract(&gate.cell);
         gate.clock.store(20, SeqCst);
         gate.grant(2, 30);
         worker.join().unwrap();

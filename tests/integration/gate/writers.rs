@@ -101,6 +101,34 @@ fn drain_stops_the_workers_of_a_shared_gate() {
 }
 
 #[test]
+fn workers_write_under_the_epoch_of_the_new_owner() {
+    let grant = |publisher: &mut Publisher, epoch| {
+        publisher.grant(epoch, 60_000_000_000, now(), now(), &mut Vec::new()).unwrap();
+    };
+    for has_lease in [false, true] {
+        let shared = SharedGate::map(1).unwrap();
+        let (mut old, mut new) = (gate(&[]), gate(&[]));
+        old.share(shared, now(), &mut Vec::new()).unwrap();
+        grant(&mut old, 1);
+        old.close(&mut Vec::new());
+
+        grant(&mut new, 2);
+        if !has_lease {
+            new.reset(&mut Vec::new()).unwrap();
+        }
+        new.share(shared, now(), &mut Vec::new()).unwrap();
+        if !has_lease {
+            assert_eq!(shared.enter(0).err(), Some(DenialReason::Reset));
+            grant(&mut new, 2);
+        }
+        let permit = wait_until("the workers can write", || {
+            shared.enter(0).inspect_err(|_| grant(&mut new, 2)).ok()
+        });
+        assert_eq!(permit.epoch(), 2);
+    }
+}
+
+#[test]
 fn drain_excludes_writers() {
     let mut events = Vec::new();
     let mut publisher = gate(&[("gate.refresh_window_ms", "10000")]);
