@@ -1,6 +1,5 @@
 // A write gate that gets its lease from your own controller's heartbeats. It also works with the
-// minimal library. The controller must follow "The controller's rules" in
-// examples/kvgate/kvrocks.md.
+// minimal library. The controller must follow docs/reference/heartbeats.md.
 //
 //     c++ -std=c++17 heartbeats.cpp -ltenure && ./a.out
 #include <iostream>
@@ -9,7 +8,7 @@
 using namespace std::chrono_literals;
 
 static void write(const tenure::Gate& gate) {
-  // The storage engine stores the epoch with the write.
+  // Run the whole command here, including its reads. The storage stores the epoch with the write.
   const auto epoch = gate.write([](tenure::Permit& permit) { return permit.epoch(); });
   if (epoch) {
     std::cout << "acknowledged in epoch " << *epoch << "\n";

@@ -1,6 +1,6 @@
 """A write gate: a database checks its lease before it acknowledges a write.
 
-Its controller must follow "The controller's rules" in examples/kvgate/kvrocks.md.
+Its controller must follow docs/reference/heartbeats.md.
 """
 
 import contextlib

@@ -224,8 +224,8 @@ typedef struct tenure_gate_status {
  * heartbeat's TTL counts from the previous heartbeat on the connection, so one that has waited in
  * a socket cannot reopen the gate.
  *
- * This is safe only if the controller follows "The controller's rules" in
- * examples/kvgate/kvrocks.md. If a protocol can carry a nonce, use tenure_gate_heartbeat().
+ * This is safe only if the controller follows docs/reference/heartbeats.md. If a protocol can
+ * carry a nonce, use tenure_gate_heartbeat().
  */
 typedef struct tenure_heartbeat_receiver {
   /**

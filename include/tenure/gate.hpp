@@ -36,7 +36,7 @@ struct HeartbeatReply {
 };
 
 /// Receives the heartbeats of one connection from a controller that sends no nonce. It is safe only
-/// under "The controller's rules" in examples/kvgate/kvrocks.md. See #tenure_heartbeat_receiver.
+/// if the controller follows docs/reference/heartbeats.md. See #tenure_heartbeat_receiver.
 class [[nodiscard]] HeartbeatReceiver {
  public:
   /// Takes ownership of a handle.

@@ -85,9 +85,8 @@ class HeartbeatReceiver(NonCopyable):
     Each heartbeat's TTL counts from the previous heartbeat on the connection, so one that has
     waited in a socket cannot reopen the gate. Never share a receiver between connections.
 
-    This is safe only if the controller follows "The controller's rules" in
-    ``examples/kvgate/kvrocks.md``. A protocol that can carry a nonce should use
-    :meth:`Gate.heartbeat`.
+    This is safe only if the controller follows ``docs/reference/heartbeats.md``. A protocol that
+    can carry a nonce should use :meth:`Gate.heartbeat`.
     """
 
     def __init__(self, core: _core.HeartbeatReceiver) -> None:

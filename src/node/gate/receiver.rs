@@ -12,7 +12,7 @@
 //! # Why it is safe
 //! The host replies only after the call, and the controller sends a heartbeat only after the
 //! previous reply. The nonce is therefore older than the heartbeat that uses it. The server cannot
-//! check the controller's part; `examples/kvgate/kvrocks.md` states those rules.
+//! check the controller's part; `docs/reference/heartbeats.md` states those rules.
 
 use std::sync::Mutex;
 use std::time::Duration;
