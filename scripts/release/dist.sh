@@ -136,11 +136,11 @@ pack() {
     --mtime="@$SOURCE_DATE_EPOCH" "$name"
 }
 
-# Packs the installation in $scratch/usr. Usage: pack_installation CPU [KIND]
+# Packs the installation in $scratch/usr. Usage: pack_installation CPU NOTICES [KIND]
 pack_installation() {
   SOURCE_URL=$source_url SYMBOLS=$(archive_name "$1" symbols) VERSION=$version \
-    scripts/release/tarball.sh "$scratch/usr"
-  pack "$@"
+    scripts/release/tarball.sh "$scratch/usr" "$2"
+  pack "$1" "${@:3}"
 }
 
 # Usage: build_tarball CPU
@@ -151,13 +151,14 @@ build_tarball() {
   install -D -m 644 -t "$examples/replica" examples/replica/*.py
   install -D -m 644 -t "$examples/log_store" examples/c/log_store/*.*
   install -D -m 644 -t "$examples/replicated_store" examples/cpp/replicated_store/*.*
-  pack_installation "$1"
+  pack_installation "$1" LICENSE-THIRD-PARTY
 }
 
 # Usage: build_minimal CPU
 build_minimal() {
   install_binaries "$1" "$scratch" lib minimal
-  pack_installation "$1" minimal
+  "$venv/bin/python" scripts/release/notices.py --minimal >"$scratch/notices"
+  pack_installation "$1" "$scratch/notices" minimal
 }
 
 # Packs the symbols that the earlier steps have saved. Usage: build_symbols CPU

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
 import subprocess
@@ -11,7 +12,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGETS = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"]
-PACKAGES = ["tenure-c", "tenure-cli", "tenure-python", "tenure-sql"]
+# The options with which cargo selects each build.
+FULL = [f"--package=tenure-{name}" for name in ("c", "cli", "python", "sql")]
+MINIMAL = ["--package=tenure-c", "--no-default-features"]
 NOTICE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)", re.IGNORECASE)
 HEADER = """\
 Third-party software in Tenure
@@ -22,6 +25,14 @@ artifact may contain only part of it. Components that share a notice are listed 
 They also contain the Rust standard library (MIT OR Apache-2.0; Copyright The Rust Project
 Contributors). The SQL server contains SQLite, which is in the public domain.
 """
+MINIMAL_HEADER = """\
+Third-party software in Tenure's minimal library
+
+The library contains the software listed below. Components that share a notice are listed together.
+
+It also contains the Rust standard library (MIT OR Apache-2.0; Copyright The Rust Project
+Contributors).
+"""
 
 
 def cargo(*arguments: str) -> str:
@@ -30,11 +41,11 @@ def cargo(*arguments: str) -> str:
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def linked_crates() -> Iterator[dict[str, str]]:
-    """Yields the metadata of the crates that are linked for any published target."""
+def linked_crates(build: list[str]) -> Iterator[dict[str, str]]:
+    """Yields the metadata of the crates that a build links for any published target."""
     tree = cargo(
         "tree",
-        *(f"--package={package}" for package in PACKAGES),
+        *build,
         "--edges=normal,no-proc-macro",
         "--prefix=none",
         *(f"--target={target}" for target in TARGETS),
@@ -57,18 +68,23 @@ def notices(crate: dict[str, str]) -> list[str]:
 
 def main() -> None:
     """Prints each distinct notice once, after the components to which it applies."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minimal", action="store_true", help="cover only the minimal library")
+    is_minimal = parser.parse_args().minimal
     found = [
         (f"{crate['name']} {crate['version']} ({crate['license']})", text)
-        for crate in linked_crates()
+        for crate in linked_crates(MINIMAL if is_minimal else FULL)
         for text in notices(crate)
     ]
-    lit_html = (ROOT / "src/http/page/lit-html/LICENSE").read_text()
-    found.append(("lit-html (BSD-3-Clause)", lit_html))
+    # The minimal library has no status page.
+    if not is_minimal:
+        lit_html = (ROOT / "src/http/page/lit-html/LICENSE").read_text()
+        found.append(("lit-html (BSD-3-Clause)", lit_html))
     # Many copies of a license differ only in whitespace.
     groups = defaultdict(list)
     for component, text in found:
         groups[" ".join(text.split())].append((component, text))
-    print(HEADER)
+    print(MINIMAL_HEADER if is_minimal else HEADER)
     for group in groups.values():
         components = sorted({component for component, _ in group})
         print("=" * 79, *components, "-" * 79, group[0][1].strip("\n"), "", sep="\n")

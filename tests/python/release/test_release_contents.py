@@ -10,6 +10,7 @@ import pytest
 
 from artifacts import ARTIFACTS, BINARY_ARTIFACTS, CPUS, DIST, SLOW, TOOLS
 from docpages import examples
+from licenses import linked_components, named_components
 from native import missing_protections, run
 from paths import ROOT, TARGET
 
@@ -28,18 +29,6 @@ def notices(folder: Path) -> str:
     return path.read_text()
 
 
-@pytest.fixture(scope="module")
-def linked_crates() -> set[str]:
-    """Name and version of each third-party crate in the library, the programs or the wheel."""
-    packages = [f"--package=tenure-{name}" for name in ("c", "cli", "python", "sql")]
-    targets = [f"--target={cpu}-unknown-linux-gnu" for cpu in CPUS]
-    options = ["--edges=normal,no-proc-macro", "--prefix=none"]
-    tree = run(["cargo", "tree", "--locked", *packages, *targets, *options], cwd=ROOT).stdout
-    crates = re.findall(r"^(?!tenure)(\S+) v(\S+)", tree, re.MULTILINE)
-    assert "openraft" in dict(crates)
-    return {f"{name} {version}" for name, version in crates}
-
-
 def test_checksums_cover_every_file():
     assert {path.name for path in DIST.iterdir()} == {*ARTIFACTS, NOTICES, "SHA256SUMS"}
     run(["sha256sum", "--check", "--strict", "SHA256SUMS"], cwd=DIST)
@@ -49,12 +38,14 @@ def test_checksums_cover_every_file():
 
 
 @pytest.mark.parametrize("name", ARTIFACTS)
-def test_notices_name_every_linked_crate(unpacked, linked_crates, name):
-    named = set(re.findall(r"^(.+?) \(.+\)$", notices(unpacked(name)), re.MULTILINE))
-    assert linked_crates | {"lit-html"} <= named
+def test_notices_name_exactly_the_linked_components(unpacked, name):
+    is_minimal = name in {cpu.minimal_tarball for cpu in CPUS}
+    assert named_components(notices(unpacked(name))) == linked_components(minimal=is_minimal)
 
 
-@pytest.mark.parametrize("name", [name for cpu in CPUS for name in (cpu.wheel, cpu.tarball)])
+@pytest.mark.parametrize(
+    "name", [name for cpu in CPUS for name in (cpu.wheel, cpu.tarball, cpu.minimal_tarball)]
+)
 def test_notices_name_the_crates_in_panic_messages(unpacked, name):
     """Checks the notices against the binaries themselves, independently of ``cargo tree``."""
     source_path = re.compile(rb"/cargo/registry/src/[\w.-]+/([\w-]+?)-(\d+\.\d+\.[\w.+-]+)/")
