@@ -35,7 +35,7 @@
 //! let node = Node::open(&Config::new())?;
 //! let gate = node.gate("writes", &Config::new())?;
 //! assert!(gate.enter().is_err());
-//! gate.hold(b"orders/primary", Duration::from_secs(10))?;
+//! gate.hold(b"indexer/leader", Duration::from_secs(10))?;
 //! gate.wait(Duration::from_secs(30))?;
 //!
 //! let permit = gate.enter()?;

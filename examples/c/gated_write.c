@@ -1,4 +1,6 @@
-/* A write that is acknowledged only while this node holds the lease.
+/* A write that is acknowledged only while this node holds the lease. The lease elects the
+ * leader of an indexer, which has no replicated data. Do not elect a database's primary this way,
+ * because a replica that lacks writes can win; see docs/guides/gate-your-database.md.
  *
  * cc gated_write.c -ltenure && ./a.out */
 #include <stdio.h>
@@ -10,7 +12,7 @@ static int failed(const tenure_error* err) {
 }
 
 int main(void) {
-  tenure_bytes lease_key = {"primary", 7};
+  tenure_bytes name = {"writes", 6}, lease_key = {"indexer/leader", 14};
   tenure_node node;
   tenure_gate gate;
   const tenure_gate_ref* ref;
@@ -18,7 +20,7 @@ int main(void) {
   tenure_error err;
 
   if (tenure_node_open(NULL, &node, &err) != TENURE_OK) return failed(&err);
-  if (tenure_gate_open(node, lease_key, NULL, &gate, &err) != TENURE_OK) return failed(&err);
+  if (tenure_gate_open(node, name, NULL, &gate, &err) != TENURE_OK) return failed(&err);
   if (tenure_gate_ref_of(gate, &ref, &err) != TENURE_OK) return failed(&err);
   /* Campaign for the lease. In a cluster, at most one node holds it at a time. */
   if (tenure_gate_hold(gate, lease_key, 10000, (tenure_bytes){NULL, 0}, &err) != TENURE_OK)
@@ -26,7 +28,7 @@ int main(void) {
 
   if (tenure_gate_wait(gate, 10000, NULL, &err) != TENURE_OK) return failed(&err);
 
-  if (tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE) return 1; /* not the primary */
+  if (tenure_gate_enter(ref, &permit) != TENURE_REASON_NONE) return 1; /* not the leader */
   printf("write x=1\n"); /* the storage engine stores permit.epoch with the write */
   if (tenure_permit_finish(&permit) == TENURE_VERDICT_HELD) printf("acknowledged\n");
 

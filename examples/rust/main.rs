@@ -23,11 +23,11 @@ pub fn main() -> Result<()> {
 
     let gate = node.gate("writes", &Config::new())?;
     assert!(gate.enter().is_err(), "a gate without a lease admits no write");
-    gate.hold(b"orders/primary", Duration::from_secs(10))?;
+    gate.hold(b"indexer/leader", Duration::from_secs(10))?;
     gate.wait(TIMEOUT)?;
 
     let permit = gate.enter()?;
-    // Store the epoch with the record, so that replicas can reject a former primary.
+    // Store the epoch with the record, so that the storage can reject a former leader.
     println!("writing under epoch {}", permit.epoch());
     match permit.finish() {
         Verdict::Held => println!("acknowledged"),

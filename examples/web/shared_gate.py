@@ -22,7 +22,7 @@ def on_starting(server: Any) -> None:
     server.node = tenure.connect()
     gate = server.node.gate("writes")
     gate.share(shared)
-    gate.hold("orders/primary")
+    gate.hold("indexer/leader")
 
 
 def pre_fork(server: Any, worker: Any) -> None:

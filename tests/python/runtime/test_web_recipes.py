@@ -171,4 +171,4 @@ def test_shared_gate_admits_writes_after_a_reload(start, service, client):
         wait_until(lambda count=count: write() >= count)
         server.signal(signal.SIGHUP)
     server.signal(signal.SIGTERM)
-    wait_until(lambda: client.holder("orders/primary") is None)
+    wait_until(lambda: client.holder("indexer/leader") is None)
