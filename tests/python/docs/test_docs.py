@@ -126,25 +126,24 @@ struct Database {
   }
   uint64_t end_of_log() const { return written.size(); }
 };
-int main(int, char** argv) {
-  auto server = Server::start(argv[1], "a");
-  if (!server) return 1;
+int main() {
+  auto node = tenure::Node::open({{"gate.refresh_window_ms", "10000"}}).value();
+  auto gate = node.gate("writes", {{"gate.mode", "log-only"}}).value();
   Database db;
   const auto command = [&] {
-    return execute(server->gate, [&](tenure::Permit& permit) {
+    return execute(gate, [&](tenure::Permit& permit) {
       const std::string first = store(db, Batch{}, permit.borrow());
       return first == "+OK" ? store(db, Batch{}, permit.borrow()) : first;
     });
   };
   // In log-only mode all writes are admitted, without an epoch.
   if (command() != "+OK" || db.written != std::vector<uint64_t>{0, 0}) return 2;
-  if (server->gate.status().value().passed != 1) return 2;
-  const std::string never_granted = "-MASTERLEASE master lease never_granted";
-  if (!server->gate.set_mode(tenure::GateMode::BlockWrite) || command() != never_granted) return 3;
+  if (gate.status().value().passed != 1) return 2;
+  const std::string never_granted = "-CLUSTERDOWN no lease: never_granted";
+  if (!gate.set_mode(tenure::GateMode::BlockWrite) || command() != never_granted) return 3;
   if (db.written.size() != 2) return 4;
-  tenure::Heartbeat request{7, std::chrono::minutes(1), server->gate.next_nonce().value()};
-  if (heartbeat(*server, false, request) || server->gate.check()) return 5;
-  if (!heartbeat(*server, true, request)) return 6;
+  tenure::Heartbeat request{7, std::chrono::minutes(1), gate.next_nonce().value()};
+  if (!gate.heartbeat(request)) return 6;
   if (command() != "+OK" || db.written.back() != 7) return 6;
   // A write that the database rejects is not acknowledged.
   db.next = {"Aborted: epoch fenced"};
@@ -153,26 +152,26 @@ int main(int, char** argv) {
   // The lease is lost before a command's first write, so nothing is written.
   db.written.clear();
   const auto late = [&](tenure::Permit& permit) {
-    (void)server->gate.observe(8, "another");
+    (void)gate.observe(8, "another");
     return store(db, Batch{}, permit.borrow());
   };
-  if (execute(server->gate, late) != "-MASTERLEASE master lease superseded") return 10;
+  if (execute(gate, late) != "-CLUSTERDOWN no lease: superseded") return 10;
   if (!db.written.empty()) return 12;
-  request = {9, std::chrono::minutes(1), server->gate.next_nonce().value()};
-  if (!heartbeat(*server, true, request)) return 11;
+  request = {9, std::chrono::minutes(1), gate.next_nonce().value()};
+  if (!gate.heartbeat(request)) return 11;
   // The lease is lost between a command's two writes. Both complete, but are not acknowledged.
   db.written.clear();
-  db.during_write = [&] { (void)server->gate.observe(10, "another"); };
+  db.during_write = [&] { (void)gate.observe(10, "another"); };
   if (command().rfind("-UNCERTAIN", 0) != 0 || db.written != std::vector<uint64_t>{9, 9}) return 7;
-  return command() == "-MASTERLEASE master lease superseded" ? 0 : 8;
+  return command() == "-CLUSTERDOWN no lease: superseded" ? 0 : 8;
 }
 """
 
 
-def test_gate_guide_snippets_compile_and_gate_writes(prefix, tmp_path):
+def test_gate_guide_storage_borrows_the_permit(prefix, tmp_path):
     """The snippets must acknowledge writes, reject them and report uncertain ones."""
-    mode = '{"gate.mode", "log-only"}'
-    text = "".join(examples("gate-server")).replace(mode, f"{mode}, {REFRESH_WINDOW}")
+    *_, borrower = examples("gate-server")
+    text = f"#include <tenure.hpp>\n{borrower}"
     compile_and_run(prefix, tmp_path, "cpp", text + GATE_GUIDE_MAIN)
 
 
@@ -194,7 +193,7 @@ int main() {
     batch.Put("key", "value");
     return store(gate, gated, &batch).ToString();
   };
-  CHECK(execute(gate, gated, put) == "-READONLY never_granted" && put() != "OK");
+  CHECK(execute(gate, gated, put) == "-CLUSTERDOWN no lease: never_granted" && put() != "OK");
   gate.heartbeat({1, 5min, gate.next_nonce().value()}).value();
   CHECK(put() == "OK");
   CHECK(execute(gate, gated, [&] { return gate.drain(1ms) ? "drained" : put(); }) == "OK");

@@ -11,7 +11,7 @@ import pytest
 
 from paths import ROOT
 
-RULES = "kvrocks.md"
+RULES = "heartbeats.md"
 TEXTS = {
     str(path.relative_to(ROOT)): path.read_text(encoding="utf-8")
     for folder in ("bindings/cpp", "docs", "examples", "include", "integrations", "python")

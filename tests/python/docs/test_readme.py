@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import re
+import sys
+
+import pytest
 
 import native
 from docpages import example_blocks
 from paths import ROOT
+from tenure.testing import Cluster
+from waiting import LIMIT
 
-BLOCKS = example_blocks("four-calls")
-README = {block.language: block.text for block in BLOCKS if block.location.startswith("README")}
-TUTORIAL = {block.language: block.text for block in BLOCKS if "tutorial.md" in block.location}
+README = {block.language: block.text for block in example_blocks("readme")}
+TUTORIAL = {block.language: block.text for block in example_blocks("tutorial-first")}
 # The rows of the performance page that the README's tables repeat.
 REDIS_SOURCES = [
     "planned switchover",
@@ -21,13 +25,46 @@ REDIS_SOURCES = [
 LOCK_SOURCES = ["1 on 1, blocking", "64 on 64, blocking", "leader killed", "leader frozen"]
 
 
-def test_cpp_program_builds_with_the_documented_commands(prefix, tmp_path):
-    (tmp_path / ".local").symlink_to(prefix)
-    # A busy machine may stall a gate for longer than its refresh window.
+def build_and_run(prefix, directory, text):
+    """Runs the README's commands on a program, which must print no error."""
+    (directory / ".local").symlink_to(prefix)
+    # A busy machine may stall a gate for longer than its refresh window. The lease outlasts the
+    # time limit of the run.
     gate = 'gate("writes", {{"gate.refresh_window_ms", "10000"}})'
-    (tmp_path / "first.cpp").write_text(README["cpp"].replace('gate("writes")', gate))
-    result = native.run(["env", f"HOME={tmp_path}", "bash", "-ec", README["sh"]], cwd=tmp_path)
-    assert (result.stdout, result.stderr) == ("token 1\nacknowledged\n", "")
+    (directory / "first.cpp").write_text(text.replace('gate("writes")', gate))
+    *build, start = README["sh"].splitlines()
+    native.run_build(["env", f"HOME={directory}", "bash", "-ec", "\n".join(build)], cwd=directory)
+    result = native.run(["bash", "-ec", start], cwd=directory)
+    assert result.stderr == ""
+    return result.stdout
+
+
+def test_cpp_program_prints_the_documented_output(prefix, tmp_path):
+    assert build_and_run(prefix, tmp_path, README["cpp"]) == README["text"]
+
+
+@pytest.mark.suite("variants")
+def test_cpp_program_does_the_same_on_a_cluster(prefix, tmp_path):
+    with Cluster(tmp_path / "cluster", 1) as cluster:
+        settings = f'{{{{"request_timeout_ms", "{LIMIT * 1000:.0f}"}}}}'
+        connect = f'tenure::connect("{cluster.address}", {settings})'
+        text = README["cpp"].replace("tenure::Node::open()", connect)
+        assert connect in text
+        assert build_and_run(prefix, tmp_path, text) == README["text"]
+
+
+@pytest.mark.suite("integration")
+def test_pytest_example_passes(tmp_path):
+    (tmp_path / "test_lock.py").write_text(README["python"])
+    # Only an installed wheel registers the plugin.
+    options = ["-p", "tenure.pytest_plugin", f"--basetemp={tmp_path / 'temporary'}"]
+    command = [sys.executable, "-m", "pytest", *options]
+    assert " 1 passed" in native.run(command, 4 * LIMIT, cwd=tmp_path).stdout
+
+
+def test_first_screen_has_the_demo_and_the_tests():
+    screen = (ROOT / "README.md").read_text().splitlines()[:25]
+    assert {"make demo", "make test"} <= {line.partition("#")[0].strip() for line in screen}
 
 
 def test_python_program_prints_the_documented_output(program):
