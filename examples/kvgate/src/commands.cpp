@@ -103,13 +103,20 @@ bool rejected_on_replica(Server& server, std::string& out) {
   return true;
 }
 
+// Rejects a request that has written nothing, for lack of a lease. CLUSTERDOWN makes a cluster
+// client refresh its topology and send the request again, so it must never follow a write.
+void reply_no_lease(Server& server, const std::string& detail, std::string& out) {
+  const bool has_controller = server.cluster_enabled() && server.group() == nullptr;
+  const std::string code = has_controller ? "CLUSTERDOWN" : "ERR";
+  reply_error(out, code + " master lease expired (" + detail + ")");
+}
+
 // Checks the optional read gate. Appends an error and returns false if reads are blocked.
 bool reads_allowed(Server& server, std::string& out) {
   if (!server.gates_reads() || server.gate().may_read()) return true;
   const tenure::Permit probe = server.gate().probe();
-  reply_error(out,
-              server.config().text("master-lease-error-prefix") + " master lease expired (read; " +
-                  server.gate().rejection_detail(probe ? "expired" : probe.reason_name()) + ")");
+  const char* reason = probe ? "expired" : probe.reason_name();
+  reply_no_lease(server, "read; " + server.gate().rejection_detail(reason), out);
   return false;
 }
 
@@ -213,8 +220,9 @@ bool run_unit(Server& server, Connection& connection, const std::vector<Step>& s
   if (access && outcome.kind == WriteOutcome::Kind::kRejected)
     return redirect(server, connection, slot);
   if (indexes) indexes->finish(outcome);
-  // The data may be sent only if the lease was still valid after the read.
-  if (reads && outcome.ok() && !reads_allowed(server, connection.out)) return true;
+  // The data may be sent only if the lease was still valid after the read. If the unit also writes,
+  // its verdict has checked that, and a rejection would make the client repeat the write.
+  if (reads && !writes && outcome.ok() && !reads_allowed(server, connection.out)) return true;
   if (writes && outcome.ok()) connection.last_epoch = outcome.epoch;
   reply_write(server, outcome, reply, connection.out);
   return true;
@@ -376,8 +384,7 @@ void reply_write(Server& server, const WriteOutcome& outcome, std::string_view r
       out += reply;
       return;
     case WriteOutcome::Kind::kRejected:
-      reply_error(out, server.config().text("master-lease-error-prefix") +
-                           " master lease expired (" + outcome.detail + ")");
+      reply_no_lease(server, outcome.detail, out);
       return;
     case WriteOutcome::Kind::kUncertain:
       reply_error(out, "UNCERTAIN the write may have been applied but is not acknowledged: " +

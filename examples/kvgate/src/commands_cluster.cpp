@@ -178,33 +178,19 @@ bool parse_number(Call& call, const char* name, const std::string& text, uint64_
   return true;
 }
 
-// Parses either form of a heartbeat:
-//   HEARTBEAT election-version ttl-ms [NONCE n]
-//   HEARTBEAT master-node-id lease-ms election-version [NONCE n]
 bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
   const Args& args = call.args;
-  size_t count = args.size() - 2;
-  if (count >= 4 && equals_ignoring_case(args[args.size() - 2], "nonce")) {
-    uint64_t nonce = 0;
-    if (!parse_number(call, "nonce", args.back(), nonce)) return false;
-    request.nonce = nonce;
-    count -= 2;
-  }
-  if (count != 2 && count != 3) {
-    reply_error(call.out, "ERR wrong number of arguments for 'clusterx|heartbeat' command");
+  const bool has_nonce = args.size() == 7 && equals_ignoring_case(args[5], "nonce");
+  if (args.size() != 5 && !has_nonce) {
+    reply_error(call.out,
+                "ERR syntax error: CLUSTERX HEARTBEAT primary ttl-ms version [NONCE nonce]");
     return false;
   }
-  const bool names_node = count == 3;
-  if (names_node) request.primary = args[2];
-  const std::string& ttl = args[3];
-  const std::string& version = names_node ? args[4] : args[2];
+  request.primary = args[2];
   uint64_t ttl_ms = 0;
-  if (!parse_number(call, names_node ? "lease_ms" : "ttl_ms", ttl, ttl_ms) ||
-      !parse_number(call, "election_version", version, request.version)) {
-    return false;
-  }
-  if (ttl_ms == 0) {
-    reply_error(call.out, "ERR invalid lease_ms: must be greater than 0");
+  if (!parse_number(call, "ttl-ms", args[3], ttl_ms) ||
+      !parse_number(call, "version", args[4], request.version) ||
+      (has_nonce && !parse_number(call, "nonce", args[6], request.nonce.emplace()))) {
     return false;
   }
   // This cap keeps std::chrono from overflowing. The gate's own limit is far lower.
@@ -213,59 +199,41 @@ bool parse_heartbeat(Call& call, HeartbeatRequest& request) {
   return true;
 }
 
-void reply_nonce_form(std::string& out, Protocol protocol, const HeartbeatReply& reply) {
-  reply_map(out, 5, protocol);
-  reply_bulk(out, "accepted");
-  reply_integer(out, reply.accepted ? 1 : 0);
-  reply_bulk(out, "epoch");
-  reply_bulk(out, std::to_string(reply.epoch));
-  reply_bulk(out, "remaining_ms");
-  reply_integer(out, static_cast<int64_t>(reply.remaining_ms));
-  reply_bulk(out, "next_nonce");
-  reply_bulk(out, std::to_string(reply.next_nonce));
-  reply_bulk(out, "reason");
-  reply_bulk(out, reply.reason);
+// Returns the highest version that the server knows from its topology or from a lease, or else 0.
+uint64_t highest_version(Server& server) {
+  const int64_t of_lease = static_cast<int64_t>(server.gate().epoch_seen()) - 1;
+  return static_cast<uint64_t>(std::max<int64_t>({0, of_lease, server.cluster().version()}));
 }
 
-// Replies to a heartbeat without a nonce in INFO format, from which such controllers parse the role
-// and the sequence number.
-void reply_plain_form(Call& call, const HeartbeatReply& reply) {
-  std::string text = describe(call.server, "replication");
-  text += "\r\n" + describe(call.server, "keyspace");
-  text += "\r\n# Heartbeat\r\naccepted:" + std::to_string(reply.accepted ? 1 : 0);
-  text += "\r\nepoch:" + std::to_string(reply.epoch);
-  text += "\r\nremaining_ms:" + std::to_string(reply.remaining_ms);
-  text += "\r\nnext_nonce:" + std::to_string(reply.next_nonce);
-  text += "\r\nreason:" + reply.reason + "\r\n";
-  reply_bulk(call.out, text);
-}
-
+// Runs "CLUSTERX HEARTBEAT primary ttl-ms version [NONCE nonce]", which
+// docs/reference/heartbeats.md specifies.
 void heartbeat(Call& call) {
   HeartbeatRequest request;
   if (!parse_heartbeat(call, request)) return;
   Gatekeeper& gate = call.server.gate();
-  Connection& connection = call.connection;
-  const std::string my_id = call.server.cluster().my_id();
-  if (request.primary && my_id.empty())
-    return reply_error(call.out, "ERR cannot accept the heartbeat: send CLUSTERX SETNODEID first");
-  if (!connection.receiver || connection.receiver_id != my_id) {
-    tenure::Result<tenure::HeartbeatReceiver> opened = gate.open_receiver(my_id);
-    if (!opened) return reply_error(call.out, "ERR " + std::string(opened.error().message()));
-    connection.receiver = std::move(*opened);
-    connection.receiver_id = my_id;
+  const Cluster& cluster = call.server.cluster();
+  if (const uint64_t highest = highest_version(call.server); request.version < highest)
+    return reply_error(call.out, "STALE " + std::to_string(highest));
+  if (request.primary != cluster.my_id()) {
+    // The gate does not record this version as another server's. The controller may be about to
+    // correct this server's node ID, or to abandon a switchover, and then renews in this version.
+    std::string error;
+    if (!gate.drop_lease(error))
+      return reply_error(call.out, "ERR cannot drop the lease: " + error);
+    return reply_error(call.out, "NOTPRIMARY this server's node ID is '" + cluster.my_id() + "'");
   }
-  const HeartbeatReply reply = gate.heartbeat(request, my_id, *connection.receiver);
-  if (reply.stale) {
-    reply_error(call.out,
-                "ERR election version mismatch: local=" + std::to_string(reply.epoch - 1) +
-                    ", received=" + std::to_string(request.version));
-  } else if (!reply.error.empty()) {
-    reply_error(call.out, "ERR " + reply.error);
-  } else if (request.nonce) {
-    reply_nonce_form(call.out, call.connection.protocol, reply);
-  } else {
-    reply_plain_form(call, reply);
-  }
+  const auto next_nonce = [&] {
+    return request.nonce ? " " + std::to_string(gate.issue_nonce()) : "";
+  };
+  ClusterNode me;
+  if (!cluster.me(me) || !me.primary || gate.role() != Role::kPrimary)
+    return reply_error(call.out, "DENIED" + next_nonce() + " this server is not a primary");
+  const tenure::Result<void> renewal = gate.renew(request, call.connection.receiver);
+  if (renewal) return reply_simple(call.out, "OK" + next_nonce());
+  // A controller fails over after DENIED, which would not cure a wrong request.
+  const bool is_invalid = renewal.error().status() == tenure::Status::InvalidArgument;
+  const std::string code = is_invalid ? "ERR" : "DENIED" + next_nonce();
+  reply_error(call.out, code + " " + std::string(renewal.error().message()));
 }
 
 // Runs "CLUSTERX DRAIN timeout-ms": rejects new writes, waits for those in flight, and releases the
@@ -300,8 +268,6 @@ void clusterx(Call& call) {
     reply_error(call.out, "ERR cannot run CLUSTERX: Tenure manages this server's group");
   } else if (subcommand == "heartbeat") {
     heartbeat(call);
-  } else if (subcommand == "nonce" && count == 2) {
-    reply_bulk(call.out, std::to_string(call.server.gate().issue_nonce()));
   } else if (subcommand == "drain") {
     drain(call);
   } else if (subcommand == "version" && count == 2) {
@@ -319,9 +285,8 @@ void clusterx(Call& call) {
       reply_error(call.out, "ERR " + error);
     }
   } else {
-    reply_error(
-        call.out,
-        "ERR CLUSTERX command, CLUSTERX VERSION|MYID|SETNODEID|SETNODES|HEARTBEAT|NONCE|DRAIN");
+    reply_error(call.out,
+                "ERR CLUSTERX command, CLUSTERX VERSION|MYID|SETNODEID|SETNODES|HEARTBEAT|DRAIN");
   }
 }
 

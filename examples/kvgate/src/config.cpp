@@ -33,7 +33,6 @@ constexpr Setting kSettings[] = {
      "fsync the write-ahead log before acknowledging; defaults to yes in a group"},
     {"master-lease-mode", "disabled", "disabled|log-only|block-write", true,
      "how to treat writes without a controller's lease: allow, allow and log, or reject"},
-    {"master-lease-error-prefix", "ERR", "", true, "first word of the error for a blocked write"},
     {"master-lease-gate-reads", "no", "yes|no", true,
      "serve reads on the primary only while it holds the lease"},
     {"min-replicas-ack", "0", "0..16", true,

@@ -46,9 +46,8 @@ struct Connection {
   uint64_t last_epoch = 0;          // epoch of this connection's last acknowledged write
   bool reads_from_replica = false;  // READONLY: a replica may serve reads of its primary's slots
 
-  // Created by the first heartbeat, for the node ID that the server had then.
+  // Created by the first heartbeat without a nonce.
   std::optional<tenure::HeartbeatReceiver> receiver;
-  std::string receiver_id;
 
   void end_multi() {
     in_multi = multi_failed = false;

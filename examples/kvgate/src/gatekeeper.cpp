@@ -74,53 +74,20 @@ std::optional<uint64_t> Gatekeeper::open_epoch() const {
   return probe ? std::optional<uint64_t>(probe.epoch()) : std::nullopt;
 }
 
-HeartbeatReply Gatekeeper::unrenewed(std::string_view reason) {
-  HeartbeatReply reply;
-  reply.reason = reason;
-  reply.epoch = epoch_seen();
-  reply.next_nonce = issue_nonce();
-  return reply;
-}
-
-HeartbeatReply Gatekeeper::reply_to(const tenure::Result<void>& renewal) {
-  if (renewal) {
-    const tenure::Result<tenure::GateStatus> status = gate_->status();
-    HeartbeatReply reply = unrenewed("");
-    reply.accepted = true;
-    reply.remaining_ms = status ? static_cast<uint64_t>(status->remaining.count()) : 0;
-    return reply;
+tenure::Result<void> Gatekeeper::renew(const HeartbeatRequest& request,
+                                       std::optional<tenure::HeartbeatReceiver>& receiver) {
+  if (request.nonce) {
+    const auto renewal = gate_->heartbeat({request.version + 1, request.ttl, request.nonce});
+    return renewal ? tenure::Result<void>() : renewal.error();
   }
-  const tenure::Error& error = renewal.error();
-  HeartbeatReply reply = unrenewed(error.message());
-  reply.stale = error.status() == tenure::Status::Fenced;
-  if (error.status() != tenure::Status::Denied) reply.error = error.message();
-  return reply;
-}
-
-// The receiver is safe only under "The controller's rules" in kvrocks.md.
-tenure::Result<tenure::HeartbeatReceiver> Gatekeeper::open_receiver(
-    const std::string& my_id) const {
-  return my_id.empty() ? gate_->heartbeat_receiver() : gate_->heartbeat_receiver(my_id);
-}
-
-HeartbeatReply Gatekeeper::heartbeat(const HeartbeatRequest& request, const std::string& my_id,
-                                     tenure::HeartbeatReceiver& receiver) {
-  const auto& [primary, version, ttl, echoed] = request;
-  if (primary && *primary != my_id) {
-    const uint64_t seen = epoch_seen();
-    HeartbeatReply reply = reply_to(receiver.receive(*primary, version, ttl));
-    reply.reason = "other_node";
-    std::lock_guard<std::mutex> guard(holder_mutex_);
-    if (reply.epoch > seen) holder_ = *primary;
-    return reply;
+  // The receiver is safe only under the rules of safety in docs/reference/heartbeats.md.
+  if (!receiver) {
+    tenure::Result<tenure::HeartbeatReceiver> opened = gate_->heartbeat_receiver();
+    if (!opened) return opened.error();
+    receiver = std::move(*opened);
   }
-  if (role() == Role::kReplica) return unrenewed("not_primary");
-  if (echoed) {
-    const auto renewal = gate_->heartbeat({version + 1, ttl, echoed});
-    return reply_to(renewal ? tenure::Result<void>() : renewal.error());
-  }
-  return reply_to(primary ? receiver.receive(*primary, version, ttl)
-                          : receiver.receive_unnamed(version, ttl));
+  // The caller has compared the names, because CLUSTERX SETNODEID can change ours at any time.
+  return receiver->receive_unnamed(request.version, request.ttl);
 }
 
 uint64_t Gatekeeper::issue_nonce() {
@@ -131,7 +98,7 @@ uint64_t Gatekeeper::issue_nonce() {
 void Gatekeeper::set_role(Role role) {
   role_.store(role);
   std::string error;
-  if (gate_ && role == Role::kReplica && !succeeded(gate_->reset(), error))
+  if (gate_ && role == Role::kReplica && !drop_lease(error))
     log_line(LogLevel::kError, "lease: " + error);
 }
 
@@ -153,13 +120,9 @@ bool Gatekeeper::set_mode(const std::string& mode, std::string& error) {
   return true;
 }
 
-std::string Gatekeeper::rejection_detail(const char* reason) {
-  std::string detail = std::string("reason=") + reason;
-  if (!gate_) return detail;
-  detail += ", epoch=" + std::to_string(epoch_seen());
-  std::lock_guard<std::mutex> guard(holder_mutex_);
-  if (!holder_.empty()) detail += ", holder=" + holder_;
-  return detail;
+std::string Gatekeeper::rejection_detail(const char* reason) const {
+  const std::string detail = std::string("reason=") + reason;
+  return gate_ ? detail + ", epoch=" + std::to_string(epoch_seen()) : detail;
 }
 
 std::string Gatekeeper::describe_node() {

@@ -5,7 +5,6 @@
 #include <atomic>
 #include <chrono>
 #include <cstdint>
-#include <mutex>
 #include <optional>
 #include <string>
 #include <tenure.hpp>
@@ -41,23 +40,12 @@ struct GateSettings {
   bool in_group = false;  // Tenure elects the primary, so there is no controller
 };
 
-// A controller's heartbeat, in any of its forms.
+// A controller's heartbeat. See docs/reference/heartbeats.md.
 struct HeartbeatRequest {
-  std::optional<std::string> primary;
+  std::string primary;
   uint64_t version = 0;  // the epoch minus 1
   std::chrono::milliseconds ttl{};
   std::optional<uint64_t> nonce;
-};
-
-// Reply to a heartbeat.
-struct HeartbeatReply {
-  bool accepted = false;
-  uint64_t epoch = 0;  // epoch of the lease, or the highest known one
-  uint64_t remaining_ms = 0;
-  uint64_t next_nonce = 0;  // set even if the heartbeat was rejected
-  std::string reason;       // why the lease was not renewed
-  bool stale = false;       // the heartbeat's epoch is below `epoch`
-  std::string error;        // message when the library reported an error; otherwise empty
 };
 
 // A write permit, or the reason why it was denied. Destroying it before finish() releases the
@@ -102,13 +90,17 @@ class Gatekeeper {
   // Returns the gate's epoch, or nullopt if the gate is closed or not in block-write mode.
   std::optional<uint64_t> open_epoch() const;
 
-  // Returns the receiver for a new connection. `my_id` is empty until CLUSTERX SETNODEID.
-  tenure::Result<tenure::HeartbeatReceiver> open_receiver(const std::string& my_id) const;
-  // Applies a controller's heartbeat. Never waits for a write. Call it on the thread that calls
+  // Renews the lease with a heartbeat that names this server. `receiver` belongs to the heartbeat's
+  // connection, and is empty at first. Never waits for a write. Call it on the thread that calls
   // set_role(), so that no lease is granted in the middle of a change of role.
-  HeartbeatReply heartbeat(const HeartbeatRequest& request, const std::string& my_id,
-                           tenure::HeartbeatReceiver& receiver);
+  tenure::Result<void> renew(const HeartbeatRequest& request,
+                             std::optional<tenure::HeartbeatReceiver>& receiver);
+  // Returns the nonce for the next heartbeat, or 0 if the gate has been shut down.
   uint64_t issue_nonce();
+  // Closes the gate, and invalidates the heartbeats that are on their way.
+  bool drop_lease(std::string& error) { return succeeded(gate_->reset(), error); }
+  // Highest epoch of any lease so far. Epoch 0 is always stale, so check_epoch() returns that one.
+  uint64_t epoch_seen() const { return gate_->check_epoch(0); }
 
   // Changes the role. A new replica releases the lease, and a new primary's gate stays closed until
   // it is granted one.
@@ -121,8 +113,8 @@ class Gatekeeper {
   bool cancel_drain(std::string& error);
   bool set_mode(const std::string& mode, std::string& error);
 
-  // Describes a rejected write to an operator: the reason, the epoch and, if known, the holder.
-  std::string rejection_detail(const char* reason);
+  // Describes a rejected write to an operator: the reason and the epoch.
+  std::string rejection_detail(const char* reason) const;
   // State of the gate, and of the library's node, as lines for INFO.
   std::string describe();
   std::string describe_node();
@@ -130,19 +122,11 @@ class Gatekeeper {
   tenure::Node& node() { return *node_; }
 
  private:
-  HeartbeatReply unrenewed(std::string_view reason);
-  HeartbeatReply reply_to(const tenure::Result<void>& renewal);
-  // Highest epoch seen from any node. Epoch 0 is always stale, so check_epoch() returns the highest
-  // one.
-  uint64_t epoch_seen() const { return gate_ ? gate_->check_epoch(0) : 0; }
-
   std::optional<tenure::Node> node_;
   std::optional<tenure::Gate> gate_;  // empty in a group
   std::string node_id_;
   std::atomic<bool> blocks_{false};
   std::atomic<Role> role_{Role::kPrimary};
-  std::mutex holder_mutex_;
-  std::string holder_;
 };
 
 }  // namespace kvgate

@@ -22,10 +22,13 @@ def start_server(tmp_path: Path, binary: None) -> Iterator[StartServer]:
     """Starts servers, each in its own directory, and stops them after the test."""
     started: list[Server] = []
 
-    def start(name: str = "a", tenure: Sequence[str] = (), **settings: str) -> Server:
+    def start(
+        name: str = "a", tenure: Sequence[str] = (), has_controller: bool = False, **settings: str
+    ) -> Server:
         # A busy machine may deschedule the whole process for a second.
         member = ["gate.refresh_window_ms=10000", *tenure]
         server = Server(tmp_path / name, name, member, **settings)
+        server.has_controller = has_controller
         started.append(server)
         return server.start()
 

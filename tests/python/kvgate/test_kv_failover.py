@@ -486,7 +486,7 @@ def test_manual_role_changes_are_rejected(deployment: Deployment) -> None:
         ("SLAVEOF", "NO", "ONE"),
         ("CLUSTERX", "SETNODEID", server.id),
         ("CLUSTERX", "SETNODES", "x", 99),
-        ("CLUSTERX", "HEARTBEAT", 10_000, 60_000),
+        ("CLUSTERX", "HEARTBEAT", server.id, 10_000, 0),
         ("APPLYBATCH", "x"),
     ):
         with pytest.raises(redis.ResponseError, match="Tenure manages this server's group"):

@@ -1,8 +1,9 @@
-"""kvgate's primary lease: the behaviour that Kvrocks specifies, and what the gate adds."""
+"""kvgate's primary lease, and its side of docs/reference/heartbeats.md."""
 
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import threading
 import time
@@ -44,6 +45,7 @@ class Controller:
 
     def __init__(self, server: Server) -> None:
         self.socket = socket.create_connection((server.host, server.port), LIMIT)
+        self.server = server
         self.replies = self.socket.makefile("rb")
 
     def __enter__(self) -> Self:
@@ -53,21 +55,24 @@ class Controller:
         self.replies.close()
         self.socket.close()
 
-    def send(self, *arguments: object) -> None:
-        words = [str(argument).encode() for argument in ("CLUSTERX", "HEARTBEAT", *arguments)]
+    def send(self, ttl_ms: int, version: int, *nonce: object, primary: str | None = None) -> None:
+        primary = self.server.id if primary is None else primary
+        request = ("CLUSTERX", "HEARTBEAT", primary, ttl_ms, version, *nonce)
+        words = [str(word).encode() for word in request]
         bulks = b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
         self.socket.sendall(b"*%d\r\n" % len(words) + bulks)
 
-    def is_accepted(self) -> bool:
-        """Reads the reply to a heartbeat without a nonce."""
-        header = self.replies.readline()
-        if header.startswith(b"-"):
-            return False
-        return b"accepted:1" in self.replies.read(int(header[1:]) + 2).splitlines()
+    def reply(self) -> str:
+        return self.replies.readline().decode().removesuffix("\r\n")
 
-    def renews(self, *arguments: object) -> bool:
-        self.send(*arguments)
-        return self.is_accepted()
+    def ask(self, version: int, *nonce: object, primary: str | None = None) -> str:
+        """Sends a heartbeat for a long lease, and returns the reply."""
+        self.send(LONG_TTL_MS, version, *nonce, primary=primary)
+        return self.reply()
+
+    def renews(self, version: int, ttl_ms: int) -> bool:
+        self.send(ttl_ms, version)
+        return self.reply() == "+OK"
 
 
 @contextlib.contextmanager
@@ -80,11 +85,21 @@ def stopped_past_expiry(server: Server) -> Iterator[None]:
     server.thaw()
 
 
+def stalled_writes(server: Server) -> int:
+    return int(server.info("stats")["stalled_writes"])
+
+
+def begin_drain(server: Server) -> None:
+    """Closes the gate to new writes. The stalled write in flight keeps its permit."""
+    with pytest.raises(redis.ResponseError, match="cannot drain"):
+        server.command("CLUSTERX", "DRAIN", 1)
+
+
 def hold_briefly(server: Server, client: redis.Redis) -> float:
     """Grants a short lease until a write passes under it. Returns a time after its nonce."""
 
     def granted() -> float:
-        nonce = server.nonce()
+        nonce = server.nonce(epoch=1)
         issued = time.monotonic()
         server.heartbeat(epoch=1, ttl_ms=SHORT_TTL_MS, nonce=nonce)
         with contextlib.suppress(redis.ResponseError):
@@ -136,8 +151,6 @@ def test_cold_start_is_closed(server: Server) -> None:
 def test_valid_lease_admits_writes(server: Server) -> None:
     reply = server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS)
     assert reply.accepted
-    assert reply.epoch == 1
-    assert 0 < reply.remaining_ms <= LONG_TTL_MS
     with server.client() as client:
         assert client.set("key", "value")
         assert client.get("key") == b"value"
@@ -211,31 +224,64 @@ def test_mode_changes_at_run_time(server: Server) -> None:
         assert is_blocked(client)
 
 
-def test_stale_version_is_an_error_and_changes_nothing(server: Server) -> None:
-    assert server.heartbeat(epoch=5, ttl_ms=LONG_TTL_MS).accepted
-    before = server.lease()["lease_remaining_ms"]
-    with server.client() as client:
-        for arguments in (
-            (server.id, LONG_TTL_MS, 3),
-            (3, LONG_TTL_MS),
-            (server.id, LONG_TTL_MS, 3, "NONCE", server.nonce()),
-        ):
-            with pytest.raises(
-                redis.ResponseError, match=r"^election version mismatch: local=4, received=3$"
-            ):
-                client.execute_command("CLUSTERX", "HEARTBEAT", *arguments)
-        assert not is_blocked(client)
-    after = server.lease()
-    assert after["lease_epoch"] == 5
-    assert after["lease_remaining_ms"] <= before
+@pytest.mark.parametrize("source", ["heartbeat", "topology"])
+def test_stale_version_changes_nothing(server: Server, source: str) -> None:
+    epoch = 5 if source == "heartbeat" else 1
+    assert server.heartbeat(epoch, LONG_TTL_MS).accepted
+    nonce = server.nonce(epoch)
+    if source == "topology":
+        server.set_nodes(4, (server, "master"))
+    with server.client() as client, Controller(server) as controller:
+        assert [controller.ask(3) for _ in range(2)] == ["-STALE 4"] * 2
+        assert controller.ask(3, "NONCE", nonce) == "-STALE 4"
+        assert controller.ask(3, primary=node_id("b")) == "-STALE 4"
+        assert client.set("key", "1")
+        assert int(client.execute_command("LASTEPOCH")) == epoch
 
 
-def test_heartbeat_for_another_node_renews_nothing(server: Server) -> None:
-    response = server.command("CLUSTERX", "HEARTBEAT", node_id("b"), LONG_TTL_MS, 0)
-    assert b"accepted:0" in response
-    assert b"role:master" in response
-    with server.client() as client:
+def test_replies_carry_the_next_nonce(server: Server) -> None:
+    with server.client() as client, Controller(server) as one, Controller(server) as other:
+        denied = re.fullmatch(r"-DENIED (\d+) \w.*", one.ask(0, "NONCE", 0))
+        assert denied
         assert is_blocked(client)
+        renewed = re.fullmatch(r"\+OK (\d+)", other.ask(0, "NONCE", denied[1]))
+        assert renewed
+        assert not is_blocked(client)
+        assert re.fullmatch(r"\+OK \d+", one.ask(0, "NONCE", renewed[1]))
+
+
+@pytest.mark.parametrize("nonce", [(), ("NONCE", 0)], ids=["plain", "nonce"])
+@pytest.mark.parametrize("version", [0, 1], ids=["current", "higher"])
+def test_another_name_drops_the_lease(
+    server: Server, version: int, nonce: tuple[object, ...]
+) -> None:
+    with server.client() as client, Controller(server) as old, Controller(server) as controller:
+        wait_until(lambda: old.renews(0, LONG_TTL_MS), "the lease")
+        delayed = server.nonce(epoch=1)
+        assert controller.ask(version, *nonce, primary=node_id("b")).startswith("-NOTPRIMARY ")
+        assert is_blocked(client)
+        # Heartbeats that were on their way do not undo the switchover.
+        assert old.ask(version).startswith("-DENIED ")
+        assert not server.heartbeat(version + 1, LONG_TTL_MS, delayed).accepted
+        assert is_blocked(client)
+        # The controller abandons the switchover.
+        assert old.ask(version) == "+OK"
+        assert not is_blocked(client)
+
+
+@pytest.mark.parametrize("former_id", ["", node_id("b")], ids=["none", "wrong"])
+def test_server_needs_its_id_and_a_topology(start_server: StartServer, former_id: str) -> None:
+    server = start_server(has_controller=True)
+    if former_id:
+        server.command("CLUSTERX", "SETNODEID", former_id)
+    with server.client() as client, Controller(server) as controller:
+        assert controller.ask(3).startswith("-NOTPRIMARY ")
+        server.command("CLUSTERX", "SETNODEID", server.id)
+        assert all(controller.ask(3).startswith("-DENIED ") for _ in range(2))
+        assert not server.heartbeat(4, LONG_TTL_MS).accepted
+        server.set_nodes(3, (server, "master"))
+        assert "+OK" in [controller.ask(3) for _ in range(2)]
+        assert not is_blocked(client)
 
 
 def test_higher_version_is_adopted(server: Server) -> None:
@@ -280,20 +326,18 @@ def test_slaveof_resets_the_lease_and_replication_applies_again(
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        (("ID", 0, 1), r"^invalid lease_ms: must be greater than 0$"),
-        ((1, 0), r"^invalid lease_ms: must be greater than 0$"),
-        (("ID", "soon", 1), r"lease_ms is not an integer or out of range$"),
-        (("ID", -5, 1), r"lease_ms is not an integer or out of range$"),
-        (("ID", "18446744073709551616", 1), r"lease_ms is not an integer or out of range$"),
-        (("ID", 1000, "first"), r"election_version is not an integer or out of range$"),
-        (("ID", 1000, -1), r"election_version is not an integer or out of range$"),
-        (("first", 1000), r"election_version is not an integer or out of range$"),
-        ((1, "soon"), r"ttl_ms is not an integer or out of range$"),
-        ((1, 1000, "NONCE", "x"), r"nonce is not an integer or out of range$"),
-        ((), r"^wrong number of arguments"),
-        ((1,), r"^wrong number of arguments"),
-        (("ID", 1, 2, 3), r"^wrong number of arguments"),
-        (("ID", 1, 2, "NONCE", 4, 5), r"^wrong number of arguments"),
+        (("ID", 0, 1), r"ttl.* greater than 0"),
+        (("ID", "soon", 1), r"^ttl-ms is not an integer or out of range$"),
+        (("ID", -5, 1), r"^ttl-ms is not an integer or out of range$"),
+        (("ID", "18446744073709551616", 1), r"^ttl-ms is not an integer or out of range$"),
+        (("ID", 1000, "first"), r"^version is not an integer or out of range$"),
+        (("ID", 1000, -1), r"^version is not an integer or out of range$"),
+        (("ID", 1000, 1, "NONCE", "x"), r"^nonce is not an integer or out of range$"),
+        ((), r"^syntax error"),
+        ((1, 1000), r"^syntax error"),
+        ((1, 1000, "NONCE", 4), r"^syntax error"),
+        (("ID", 1000, 2, "TOKEN", 4), r"^syntax error"),
+        (("ID", 1000, 2, "NONCE", 4, 5), r"^syntax error"),
     ],
 )
 def test_bad_arguments(server: Server, arguments: tuple[object, ...], error: str) -> None:
@@ -318,8 +362,7 @@ def test_absurd_lease_and_version_do_not_lock_the_node(server: Server) -> None:
 def test_cluster_mode_off(start_server: StartServer) -> None:
     server = start_server(cluster_enabled="no")
     for command in (
-        ("CLUSTERX", "HEARTBEAT", 1, 1000),
-        ("CLUSTERX", "NONCE"),
+        ("CLUSTERX", "HEARTBEAT", server.id, 1000, 0),
         ("CLUSTERX", "VERSION"),
         ("CLUSTER", "NODES"),
     ):
@@ -327,30 +370,80 @@ def test_cluster_mode_off(start_server: StartServer) -> None:
             server.command(*command)
 
 
-def test_prefix_of_the_error_is_configurable(server: Server) -> None:
-    with server.client() as client:
-        client.config_set("master-lease-error-prefix", "LEASEEXPIRED")
-        with pytest.raises(redis.ResponseError, match=f"^LEASEEXPIRED {BLOCKED}"):
-            client.set("key", "1")
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("SET", "key", "1"),
+        ("DEL", "missing"),
+        ("HDEL", "missing", "field"),
+        ("EVALWRITES", 1, 2, "DEL", "missing"),
+        ("EVALWRITES", 1, 3, "SET", "key", "1"),
+        ("FLUSHALL",),
+    ],
+    ids=lambda command: "-".join(map(str, command)),
+)
+def test_rejected_write_gets_clusterdown(server: Server, command: tuple[object, ...]) -> None:
+    before = server.sequence()
+    with pytest.raises(redis.exceptions.ClusterDownError, match=BLOCKED):
+        server.command(*command)
+    assert server.sequence() == before
+
+
+def test_rejected_write_outside_cluster_mode_gets_a_plain_error(start_server: StartServer) -> None:
+    with pytest.raises(redis.ResponseError, match=f"^{BLOCKED}") as rejected:
+        start_server(cluster_enabled="no").command("SET", "key", "1")
+    assert rejected.type is redis.ResponseError
+
+
+@pytest.mark.parametrize("cause", ["switchover", "demotion", "drain"])
+def test_script_that_has_written_gets_no_clusterdown(server: Server, cause: str) -> None:
+    server.grant_lease(epoch=1, ttl_ms=LONG_TTL_MS)
+    script = ["EVALWRITES", 2, 2, "INCR", "{s}a", 2, "INCR", "{s}b"]
+    before = server.sequence()
+    with ThreadPoolExecutor(1) as pool, Controller(server) as controller:
+        with stalled(server):
+            write = pool.submit(server.command, *script)
+            wait_until(lambda: stalled_writes(server), "the script's first write")
+            if cause == "switchover":
+                controller.ask(0, primary=node_id("b"))
+            elif cause == "demotion":
+                server.command("SLAVEOF", "127.0.0.1", free_port())
+            else:
+                begin_drain(server)
+        error = write.exception(LIMIT)
+    if server.sequence() == before:
+        assert isinstance(error, redis.exceptions.ClusterDownError)
+    else:
+        assert error is None or str(error).startswith(UNCERTAIN)
+
+
+def test_transaction_that_has_written_is_not_rejected_for_its_reads(server: Server) -> None:
+    server.grant_lease(epoch=1, ttl_ms=LONG_TTL_MS)
+    with server.client() as client, ThreadPoolExecutor(1) as pool:
+        client.config_set("master-lease-gate-reads", "yes")
+        with stalled(server):
+            write = pool.submit(client.pipeline().incr("key").get("key").execute)
+            wait_until(lambda: stalled_writes(server), "the write")
+            begin_drain(server)
+        assert write.result(LIMIT) == [1, b"1"]
+        with pytest.raises(redis.exceptions.ClusterDownError, match=BLOCKED):
+            client.get("key")
 
 
 # -- Added by the gate -----------------------------------------------------------------------------
 
 
 def test_ttl_counts_from_the_nonce(server: Server) -> None:
-    nonce = server.nonce()
+    nonce = server.nonce(epoch=4)
     issued = time.monotonic()
     wait_until(lambda: time.monotonic() - issued > 0.3, "time to pass")
-    reply = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce)
-    assert reply.accepted
-    assert reply.epoch == 4
-    assert reply.remaining_ms <= LONG_TTL_MS - 300
-    assert reply.next_nonce != nonce
     # A nonce counts from the moment it was issued, however often it is sent.
-    assert (
-        server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce).remaining_ms <= LONG_TTL_MS - 300
-    )
-    never_issued = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce + 10**9)
+    for _ in range(2):
+        reply = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce)
+        assert reply.accepted
+        assert reply.next_nonce != nonce
+        assert server.lease()["lease_remaining_ms"] <= LONG_TTL_MS - 300
+    never_issued = server.heartbeat(epoch=4, ttl_ms=LONG_TTL_MS, nonce=nonce ^ 1)
     assert not never_issued.accepted
     assert "nonce" in never_issued.reason
 
@@ -359,10 +452,10 @@ def test_heartbeat_queued_in_a_stopped_process(server: Server) -> None:
     """A heartbeat waits in the socket of a stopped process until its lease is over."""
     with server.client() as client, Controller(server) as controller:
         hold_briefly(server, client)
-        nonce = server.nonce()
+        nonce = server.nonce(epoch=1)
         with stopped_past_expiry(server):
-            controller.send(0, SHORT_TTL_MS, "NONCE", nonce)
-        assert controller.replies.readline()
+            controller.send(SHORT_TTL_MS, 0, "NONCE", nonce)
+        assert controller.reply().startswith("-DENIED ")
         assert is_blocked(client)
 
 
@@ -375,22 +468,11 @@ def test_restart_closes_the_gate_and_keeps_the_epoch(server: Server) -> None:
     with server.client() as client:
         assert is_blocked(client)
         assert client.get("key") == b"kept"
-        with pytest.raises(redis.ResponseError, match="local=8, received=7"):
+        with pytest.raises(redis.ResponseError, match=r"^STALE 8$"):
             client.execute_command("CLUSTERX", "HEARTBEAT", server.id, LONG_TTL_MS, 7)
         assert is_blocked(client)
         assert server.heartbeat(epoch=9, ttl_ms=LONG_TTL_MS).accepted
         assert not is_blocked(client)
-
-
-def test_higher_epoch_of_another_node_closes_at_once(server: Server) -> None:
-    assert server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS).accepted
-    with server.client() as client:
-        assert not is_blocked(client)
-        client.execute_command("CLUSTERX", "HEARTBEAT", node_id("b"), LONG_TTL_MS, 2)
-        with pytest.raises(redis.ResponseError, match=f"{BLOCKED}.*superseded"):
-            client.set("key", "1")
-        with pytest.raises(redis.ResponseError, match="local=2, received=1"):
-            client.execute_command("CLUSTERX", "HEARTBEAT", server.id, LONG_TTL_MS, 1)
 
 
 def test_heartbeats_do_not_wait_for_a_write_stall(start_server: StartServer) -> None:
@@ -402,7 +484,7 @@ def test_heartbeats_do_not_wait_for_a_write_stall(start_server: StartServer) -> 
             thread.start()
         wait_until(lambda: server.lease()["lease_in_flight"], "a stalled write")
         during = [server.heartbeat(epoch=1, ttl_ms=LONG_TTL_MS) for _ in range(6)]
-    assert all(reply.accepted and reply.remaining_ms > 0 for reply in during)
+    assert all(reply.accepted for reply in during)
     for thread in writers:
         thread.join(LIMIT)
         assert not thread.is_alive()
@@ -443,24 +525,24 @@ def _stalls(server: Server) -> bool:
 
 def test_first_heartbeat_on_each_connection_is_rejected(server: Server) -> None:
     with server.client() as client, Controller(server) as one, Controller(server) as other:
-        assert not one.renews(1, LONG_TTL_MS)
-        assert not other.renews(server.id, LONG_TTL_MS, 1)
+        assert re.fullmatch(r"-DENIED \D.*", one.ask(1))
+        assert not other.renews(1, LONG_TTL_MS)
         assert is_blocked(client)
         assert one.renews(1, LONG_TTL_MS)
-        assert other.renews(server.id, LONG_TTL_MS, 1)
+        assert other.renews(1, LONG_TTL_MS)
         assert not is_blocked(client)
 
 
 def test_version_zero_grants_the_lease(server: Server) -> None:
     with server.client() as client, Controller(server) as controller:
-        assert [controller.renews(server.id, LONG_TTL_MS, 0) for _ in range(2)] == [False, True]
+        assert [controller.renews(0, LONG_TTL_MS) for _ in range(2)] == [False, True]
         assert not is_blocked(client)
     assert server.lease()["lease_epoch"] == 1
 
 
 def test_empty_name_is_no_grant(server: Server) -> None:
     with server.client() as client, Controller(server) as controller:
-        assert not any(controller.renews("", LONG_TTL_MS, 1) for _ in range(2))
+        assert all(controller.ask(1, primary="").startswith("-NOTPRIMARY ") for _ in range(2))
         assert is_blocked(client)
 
 
@@ -473,8 +555,8 @@ def test_paused_server_acknowledges_no_write_after_queued_heartbeats(server: Ser
             # After each timeout, the controller tries a new connection.
             connections += [stack.enter_context(Controller(server)) for _ in range(2)]
             for connection in connections:
-                connection.send(1, SHORT_TTL_MS)
-        assert not any(connection.is_accepted() for connection in connections)
+                connection.send(SHORT_TTL_MS, 1)
+        assert all(connection.reply().startswith("-DENIED ") for connection in connections)
         assert is_blocked(client)
         # The rejection left a new nonce, so a controller that has not failed over can go on.
         wait_until(lambda: connections[0].renews(1, SHORT_TTL_MS), "the lease")
@@ -503,13 +585,12 @@ def test_lease_ends_a_ttl_after_the_last_reply_that_arrived(server: Server) -> N
         assert not is_blocked(client)
 
 
-@pytest.mark.parametrize("first_epoch", [3, 1], ids=["current", "stale"])
-def test_first_heartbeat_after_a_reset_is_rejected(server: Server, first_epoch: int) -> None:
+def test_first_heartbeat_after_a_reset_is_rejected(server: Server) -> None:
     with server.client() as client, Controller(server) as controller:
         wait_until(lambda: controller.renews(2, LONG_TTL_MS), "the lease")
         client.execute_command("SLAVEOF", "127.0.0.1", free_port())
         client.execute_command("SLAVEOF", "NO", "ONE")
-        assert not controller.renews(first_epoch, LONG_TTL_MS)
+        assert not controller.renews(3, LONG_TTL_MS)
         assert is_blocked(client)
         assert controller.renews(3, LONG_TTL_MS)
         assert not is_blocked(client)

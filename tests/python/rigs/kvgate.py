@@ -13,7 +13,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -87,13 +86,10 @@ class Position(NamedTuple):
         return f"{self.epoch}:{self.offset}"
 
 
-@dataclass
-class HeartbeatReply:
-    """Reply to a heartbeat that carried a nonce."""
+class HeartbeatReply(NamedTuple):
+    """An ``OK`` or ``DENIED`` reply to a heartbeat that carried a nonce."""
 
     accepted: bool
-    epoch: int
-    remaining_ms: int
     next_nonce: int
     reason: str
 
@@ -111,6 +107,7 @@ class Server:
         self.settings = {"cluster-enabled": "yes", "master-lease-mode": "block-write"}
         self.settings.update({key.replace("_", "-"): value for key, value in settings.items()})
         self.host = "127.0.0.1"
+        self.has_controller = False  # if not, the server starts as the primary of version 0
         self.prefix: list[str] = []  # prefix of the command line
         self.tenure = tenure  # "name=value" settings of the library
         self.process: subprocess.Popen[bytes] | None = None
@@ -140,10 +137,11 @@ class Server:
         if (
             self.settings["cluster-enabled"] == "yes"
             and self.starts == 1
+            and not self.has_controller
             and "replica-group" not in self.settings
         ):
             self.command("CLUSTERX", "SETNODEID", self.id)
-            self.set_nodes(1, (self, "master"))
+            self.set_nodes(0, (self, "master"))
         return self
 
     def _ready_port(self) -> re.Match[str] | None:
@@ -189,19 +187,27 @@ class Server:
     def position(self) -> Position:
         return Position(*map(int, self.command("LOGPOSITION")))
 
-    def nonce(self) -> int:
-        return int(self.command("CLUSTERX", "NONCE"))
+    def nonce(self, epoch: int) -> int:
+        """Returns a new nonce, from the reply to a heartbeat that grants nothing."""
+        return self.heartbeat(epoch, 1_000, nonce=0).next_nonce
 
-    def heartbeat(
-        self, epoch: int, ttl_ms: int, nonce: int | None = None, to: str = ""
-    ) -> HeartbeatReply:
-        """Grants or renews the lease until ``ttl_ms`` after the nonce was issued."""
+    def heartbeat(self, epoch: int, ttl_ms: int, nonce: int | None = None) -> HeartbeatReply:
+        """Grants or renews the lease until ``ttl_ms`` after the nonce was issued.
+
+        The heartbeat's version is the epoch minus 1. Raises any error reply but ``DENIED``.
+        """
         if nonce is None:
-            nonce = self.nonce()
-        response = self.command(
-            "CLUSTERX", "HEARTBEAT", to or self.id, ttl_ms, epoch - 1, "NONCE", nonce
-        )
-        return parse_heartbeat_reply(response)
+            nonce = self.nonce(epoch)
+        try:
+            reply = self.command(
+                "CLUSTERX", "HEARTBEAT", self.id, ttl_ms, epoch - 1, "NONCE", nonce
+            ).decode()
+        except redis.ResponseError as error:
+            reply = str(error)
+            if not reply.startswith("DENIED "):
+                raise
+        kind, next_nonce, *reason = reply.split(" ")
+        return HeartbeatReply(kind == "OK", int(next_nonce), " ".join(reason))
 
     def replication(self) -> dict[str, Any]:
         return self.info("replication")
@@ -245,23 +251,6 @@ class Server:
         self.process.send_signal(signal.SIGCONT)
 
 
-def parse_heartbeat_reply(response: Any) -> HeartbeatReply:
-    if isinstance(response, list):
-        response = dict(zip(response[::2], response[1::2], strict=True))
-    fields = {_text(key): value for key, value in response.items()}
-    return HeartbeatReply(
-        accepted=fields["accepted"] == 1,
-        epoch=int(fields["epoch"]),
-        remaining_ms=int(fields["remaining_ms"]),
-        next_nonce=int(fields["next_nonce"]),
-        reason=_text(fields["reason"]),
-    )
-
-
-def _text(value: Any) -> str:
-    return value.decode() if isinstance(value, bytes) else str(value)
-
-
 class Granter:
     """A controller's heartbeat loop for one server. Renews the lease until stopped."""
 
@@ -269,42 +258,30 @@ class Granter:
         self.server = server
         self.epoch = epoch
         self.ttl_ms = ttl_ms
-        self.replies: list[HeartbeatReply] = []
         # Upper bound on the lease's expiry, on this process's clock. The TTL counts from the nonce,
         # which the server issued before the heartbeat was sent.
         self.lease_expiry = 0.0
+        self._nonce = 0
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> Self:
         """Starts the loop. Returns once the lease is granted."""
-        with self.server.client() as client:
-            nonce = int(client.execute_command("CLUSTERX", "NONCE"))
-            self._send_heartbeat(client, nonce)
-        if not self.replies[-1].accepted:
-            raise RuntimeError(
-                f"cannot grant the lease to {self.server.name}: {self.replies[-1].reason}"
-            )
+        wait_until(self._renew, what=f"the lease of {self.server.name}")
         self._thread.start()
         return self
 
-    def _send_heartbeat(self, client: redis.Redis, nonce: int) -> None:
+    def _renew(self) -> bool:
         self.lease_expiry = time.monotonic() + self.ttl_ms / 1000
-        execute: Callable[..., Any] = client.execute_command
-        response = execute(
-            "CLUSTERX", "HEARTBEAT", self.server.id, self.ttl_ms, self.epoch - 1, "NONCE", nonce
-        )
-        self.replies.append(parse_heartbeat_reply(response))
+        reply = self.server.heartbeat(self.epoch, self.ttl_ms, self._nonce)
+        self._nonce = reply.next_nonce
+        return reply.accepted
 
     def _run(self) -> None:
-        try:
-            with self.server.client(socket_timeout=self.ttl_ms / 1000) as client:
-                nonce = int(client.execute_command("CLUSTERX", "NONCE"))
-                while not self._stop.wait(self.ttl_ms / 5000):
-                    self._send_heartbeat(client, nonce)
-                    nonce = self.replies[-1].next_nonce
-        except (redis.RedisError, OSError):
-            return  # the server is unreachable: stop sending heartbeats
+        # The heartbeats stop once the server is unreachable.
+        with contextlib.suppress(redis.RedisError, OSError):
+            while not self._stop.wait(self.ttl_ms / 5000):
+                self._renew()
 
     def stop(self) -> None:
         self._stop.set()
