@@ -1,18 +1,14 @@
 #!/usr/bin/env python3
-"""A failover controller for kvgate servers, modelled on the Kvrocks controller.
+"""A failover controller for kvgate servers, which follows docs/reference/heartbeats.md.
 
     controller.py --ttl 2 --data-dir leases a=127.0.0.1:6666 b=127.0.0.1:6667 c=127.0.0.1:6668
 
-It probes the servers and renews the primary's lease with heartbeats. When the primary becomes
-unreachable, it waits for the lease to expire and promotes the server with the most complete log.
+It renews the primary's lease with heartbeats that carry no nonce. When the primary fails, it waits
+for the lease to expire, and promotes the server with the most complete log.
 
-Each lease is recorded in a Tenure node before the heartbeat is sent, so a restarted controller
-still honours it. If that node is a cluster member, other controllers honour it too, and only one
-controller is the leader at a time. Every server persists the highest epoch it has seen and rejects
-heartbeats with a lower one.
-
-Like the Kvrocks controller, it sends no nonce, and a version that is the epoch minus 1. It follows
-"The controller's rules" in kvrocks.md.
+Its store is a Tenure node, whose granter records the primary and an epoch, which is the version
+plus 1. If that node belongs to a cluster, several controllers can run, and the one that holds the
+granter's lock is the leader.
 """
 
 from __future__ import annotations
@@ -23,8 +19,9 @@ import hashlib
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent import futures
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 import redis
 
@@ -32,6 +29,7 @@ import tenure
 
 LEASE_KEY = "kvgate/primary"
 ALL_SLOTS = "0-16383"
+MIN_LOCK_TTL = 0.1
 
 
 @dataclass
@@ -41,15 +39,21 @@ class Peer:
     name: str
     host: str
     port: int
-    last_seen: float = 0.0  # monotonic send time of the last successful probe
-    position: tuple[int, int] = (0, 0)  # end of the log: epoch, sequence number
-    version: int = 0  # version of the server's topology
-    error: str = ""
-    client: redis.Redis | None = field(default=None, repr=False)
+    probed_at: float = 0.0  # monotonic start time of the last successful probe
+    position: tuple[int, ...] = (0, 0)  # end of the log: epoch, sequence number
+    version: int = -1  # highest version that the server is known to have
+    wake: threading.Event = field(default_factory=threading.Event)  # starts the next probe early
 
     @property
     def id(self) -> str:
         return hashlib.sha1(self.name.encode(), usedforsecurity=False).hexdigest()
+
+
+class Topology(NamedTuple):
+    """A stored primary and its version."""
+
+    primary: Peer
+    version: int
 
 
 class Controller:
@@ -64,32 +68,32 @@ class Controller:
         ttl: float = 2.0,
         *,
         replicas_ack: int = 0,
+        min_version: int = 0,
         node: tenure.Node | None = None,
         reachable: Callable[[str], bool] = lambda _name: True,
         log: Callable[[str], None] = lambda _text: None,
     ) -> None:
-        self.peers = [Peer(name, host, port) for name, (host, port) in servers.items()]
+        self.peers = {name: Peer(name, *address) for name, address in servers.items()}
         self.ttl = ttl
         # An acknowledged write is on the primary and on ``replicas_ack`` replicas. So at least
         # one of any ``quorum`` servers has it.
-        self.quorum = (
-            len(self.peers) - min(replicas_ack, len(self.peers) - 1) if replicas_ack else 1
-        )
+        self.quorum = max(len(self.peers) - replicas_ack, 1) if replicas_ack else 1
+        self.min_version = min_version
         self.reachable = reachable
         self.log = log
-        self.primary: Peer | None = None
-        self.epoch = 0
-        self.promotions: list[tuple[float, str, int]] = []
+        self.topology: Topology | None = None  # set only while this controller renews a lease
+        self.promotions: list[tuple[float, str, int]] = []  # time, name, version
         self._node = node or tenure.Node()
         self._own_node = node is None
-        self._granter: tenure.Granter | None = None
-        self._lock = threading.Lock()
+        self._deadline = 0.0  # no primary acknowledges a write after this time
+        self._recorded_until = 0.0  # the store's record covers heartbeats until this time
+        self._reported: set[str] = set()
         self._stop = threading.Event()
         self._threads = [
             threading.Thread(target=self._probe_loop, args=(peer,), daemon=True)
-            for peer in self.peers
+            for peer in self.peers.values()
         ]
-        self._threads.append(threading.Thread(target=self._failover_loop, daemon=True))
+        self._threads.append(threading.Thread(target=self._leader_loop, daemon=True))
 
     def __enter__(self) -> Controller:
         return self.start()
@@ -104,160 +108,201 @@ class Controller:
 
     def stop(self) -> None:
         self._stop.set()
+        self._probe_all()
         for thread in self._threads:
             thread.join(60)
         if self._own_node:
             self._node.close()
 
-    # -- Probes, topology and heartbeats: one thread per server
+    def _connect(self, peer: Peer) -> redis.Connection:
+        """Returns a connection that opens on demand, closes after a timeout, and never retries."""
+        wait = self.ttl / 5
+        return redis.Connection(
+            peer.host, peer.port, socket_timeout=wait, socket_connect_timeout=wait
+        )
+
+    def _call(self, peer: Peer, connection: redis.Connection, *words: object) -> Any:
+        if not self.reachable(peer.name):
+            raise redis.ConnectionError(f"{peer.name} is cut off")
+        connection.send_command(*words)
+        return connection.read_response()
+
+    def _report(self, problem: str) -> None:
+        if problem not in self._reported:
+            self._reported.add(problem)
+            self.log(problem)
+
+    def _report_version(self, peer: Peer, version: int) -> None:
+        self._report(
+            f"{peer.name} knows version {version}, which this controller has not stored; if the "
+            "store was lost, stop all controllers, and start one with a higher --min-version"
+        )
+
+    # -- Topology and log positions: one thread and one connection for each server
+
+    def _probe_all(self) -> None:
+        for peer in self.peers.values():
+            peer.wake.set()
 
     def _probe_loop(self, peer: Peer) -> None:
-        while not self._stop.wait(self.ttl / 5):
-            if not self.reachable(peer.name):
-                continue
-            sent_at = time.monotonic()
+        connection = self._connect(peer)
+        while not self._stop.is_set():
             try:
-                self._probe(peer)
-                peer.last_seen, peer.error = sent_at, ""
-            except (redis.RedisError, OSError, ValueError) as error:
-                peer.error = str(error)
-                # A heartbeat may be unanswered, so no other may follow it on this connection.
-                self._disconnect(peer)
-        self._disconnect(peer)
+                self._probe(peer, connection)
+            except redis.ResponseError as error:
+                self._report(f"cannot probe {peer.name}: {error}")
+            except redis.RedisError:
+                connection.disconnect()
+            if peer.wake.wait(self.ttl / 5):
+                peer.wake.clear()
+        connection.disconnect()
 
-    def _disconnect(self, peer: Peer) -> None:
-        if peer.client is not None:
-            with contextlib.suppress(redis.RedisError, OSError):
-                peer.client.close()
-        peer.client = None
+    def _probe(self, peer: Peer, connection: redis.Connection) -> None:
+        started_at = time.monotonic()
+        version = int(self._call(peer, connection, "CLUSTERX", "VERSION"))
+        position = tuple(map(int, self._call(peer, connection, "LOGPOSITION")))
+        peer.position, peer.version = position, max(version, position[0] - 1)
+        peer.probed_at = started_at
+        if (topology := self.topology) is None:
+            return
+        if peer.version > topology.version:
+            self._report_version(peer, peer.version)
+            return
+        if self._call(peer, connection, "CLUSTERX", "MYID") != peer.id.encode():
+            self._call(peer, connection, "CLUSTERX", "SETNODEID", peer.id)
+        if version < topology.version:
+            nodes = self._describe_nodes(topology.primary)
+            self._call(peer, connection, "CLUSTERX", "SETNODES", nodes, topology.version)
 
-    def _call(self, peer: Peer, *words: Any) -> Any:
-        if peer.client is None:
-            retry = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
-            peer.client = redis.Redis(
-                peer.host,
-                peer.port,
-                single_connection_client=True,
-                retry=retry,
-                socket_timeout=max(self.ttl / 2, 0.2),
-            )
-        return peer.client.execute_command(*words)
-
-    def _probe(self, peer: Peer) -> None:
-        with self._lock:
-            primary, epoch = self.primary, self.epoch
-        peer.version = int(self._call(peer, "CLUSTERX", "VERSION"))
-        if primary is not None:
-            if self._call(peer, "CLUSTERX", "MYID") != peer.id.encode():
-                self._call(peer, "CLUSTERX", "SETNODEID", peer.id)
-            if peer.version < epoch:
-                self._call(peer, "CLUSTERX", "SETNODES", self._topology(primary), epoch)
-            # A server rejects the first heartbeat on a connection, so repeat it at once.
-            if peer is primary and not self._send_heartbeat(peer, epoch):
-                self._send_heartbeat(peer, epoch)
-        log_epoch, sequence = self._call(peer, "LOGPOSITION")
-        peer.position = (int(log_epoch), int(sequence))
-
-    def _send_heartbeat(self, peer: Peer, epoch: int) -> bool:
-        """Returns whether the server's lease was renewed."""
-        grant = self.issue_lease(peer, epoch)
-        if grant is None:
-            return False
-        ttl_ms = int(grant.ttl * 1000)
-        reply = self._call(peer, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, grant.epoch - 1)
-        return b"accepted:1" in reply.splitlines()
-
-    def issue_lease(self, peer: Peer, epoch: int) -> tenure.granter.LeaseGrant | None:
-        """Records a lease, after the previous reply and before the heartbeat is sent.
-
-        Returns ``None`` if ``peer`` is no longer the primary, or if another controller is the
-        leader.
-        """
-        with self._lock, contextlib.suppress(tenure.Error):
-            if self.primary is peer and self.epoch == epoch and self._granter is not None:
-                return self._granter.heartbeat(LEASE_KEY, ttl=self.ttl, nonce=None)
-        return None
-
-    def _topology(self, primary: Peer) -> str:
+    def _describe_nodes(self, primary: Peer) -> str:
         lines = []
-        for peer in self.peers:
+        for peer in self.peers.values():
             role = f"master - {ALL_SLOTS}" if peer is primary else f"slave {primary.id}"
             lines.append(f"{peer.id} {peer.host} {peer.port} {role}")
         return "\n".join(lines)
 
-    # -- Failover: one thread
+    # -- Heartbeats: a thread and a connection that wait for nothing but the primary
 
-    def _failover_loop(self) -> None:
-        while not self._stop.wait(self.ttl / 20):
-            primary = self.primary
-            if (
-                primary is not None
-                and self._is_leader()
-                and time.monotonic() - primary.last_seen < self.ttl / 2
-            ):
-                continue
-            with self._lock:
-                # Stop renewing. The lease that was already issued must still expire.
-                self.primary = None
-            if primary is not None:
-                elapsed = time.monotonic() - primary.last_seen
-                self.log(f"{primary.name} has been unreachable for {elapsed:.2f} s")
-            self._promote()
-
-    def _promote(self) -> None:
-        expired_at: float | None = None
-        while not self._stop.wait(self.ttl / 50):
-            if not self._is_leader():
-                expired_at = None
-                continue
-            now = time.monotonic()
-            if expired_at is None:
-                if not self._lease_expired():
+    def _heartbeat_loop(self, granter: tenure.Granter, topology: Topology) -> bool:
+        """Returns true if it has given the primary up, and false if it may send no more."""
+        connection = self._connect(topology.primary)
+        alive_at, failures, pause = time.monotonic(), 0, 0.0
+        try:
+            while self._leads_after(granter, pause) and time.monotonic() < self._recorded_until:
+                if self._heartbeat(connection, topology):
+                    alive_at, failures, pause = time.monotonic(), 0, self.ttl / 5
                     continue
-                expired_at = now
-            # Use only log positions read after the lease expired, when the old primary can no
-            # longer acknowledge writes.
-            fresh = [peer for peer in self.peers if peer.last_seen > expired_at]
-            if len(fresh) < self.quorum or (
-                len(fresh) < len(self.peers) and now < expired_at + self.ttl / 2
-            ):
+                # The primary may lack its node ID or the topology.
+                topology.primary.wake.set()
+                failures, pause = failures + 1, self.ttl / 50
+                # Time alone would blame the primary for a pause of the controller.
+                if failures >= 3 and time.monotonic() - alive_at >= self.ttl / 2:
+                    return True
+            return False
+        finally:
+            connection.disconnect()
+
+    def _heartbeat(self, connection: redis.Connection, topology: Topology) -> bool:
+        """Sends one heartbeat. Returns whether the reply counts as alive."""
+        peer, version = topology
+        is_alive = True
+        try:
+            ttl_ms = int(self.ttl * 1000)
+            self._call(peer, connection, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, version)
+        except redis.ResponseError as error:
+            code, _, text = str(error).partition(" ")
+            is_alive = code not in ("DENIED", "NOTPRIMARY")
+            if code == "STALE":
+                self._report_version(peer, int(text))
+            elif is_alive:
+                self._report(f"cannot renew the lease of {peer.name}: {error}")
+        except redis.RedisError:
+            # The heartbeat may be unanswered, so no other may follow it on this connection.
+            connection.disconnect()
+            return False
+        self._deadline = max(self._deadline, time.monotonic() + self.ttl)
+        return is_alive
+
+    # -- Leadership and failover: the only thread that uses the store
+
+    def _leads_after(self, granter: tenure.Granter, pause: float) -> bool:
+        return not self._stop.wait(pause) and granter.is_leader
+
+    def _leader_loop(self) -> None:
+        # After a crash, the lock must become free while the primary's lease is still valid.
+        lock_ttl = max(self.ttl / 3, MIN_LOCK_TTL)
+        while not self._stop.is_set():
+            try:
+                with self._node.granter("kvgate/controller", ttl=lock_ttl, timeout=0) as granter:
+                    self._lead(granter)
+            except tenure.Error as error:
+                self._report(f"cannot lead: {error}")
+                self._stop.wait(self.ttl / 50)
+
+    def _lead(self, granter: tenure.Granter) -> None:
+        # The previous leader may have had a longer TTL, or a store that has since been lost.
+        stored = granter.issued_lease(LEASE_KEY)
+        self._deadline = time.monotonic() + max(self.ttl, stored.remaining if stored else 0)
+        while self._leads_after(granter, 0):
+            stored = granter.issued_lease(LEASE_KEY)
+            version = stored.epoch - 1 if stored else -1
+            primary = self.peers.get(stored.holder) if stored else None
+            is_current = primary is not None and version >= self.min_version
+            if is_current and not self._renew(granter, Topology(primary, version)):
+                continue
+            if not self._leads_after(granter, self._deadline - time.monotonic()):
+                return
+            if stored:
+                # The record reaches beyond the deadline, and would delay the promotion.
+                granter.acknowledge(LEASE_KEY, stored.epoch)
+            self._promote(granter, max(version + 1, self.min_version))
+
+    def _renew(self, granter: tenure.Granter, topology: Topology) -> bool:
+        """Renews the stored primary's lease. Returns whether that primary must be replaced."""
+        try:
+            self._record(granter)
+        except tenure.NotHolderError:
+            return True
+        self.log(f"renewing {topology.primary.name} in version {topology.version}")
+        self.topology = topology
+        self._probe_all()
+        try:
+            with futures.ThreadPoolExecutor(1) as pool:
+                is_given_up = pool.submit(self._heartbeat_loop, granter, topology)
+                while not futures.wait([is_given_up], self.ttl / 5).done:
+                    self._record(granter)
+        finally:
+            self.topology = None
+        if is_given_up.result():
+            self.log(f"gave {topology.primary.name} up")
+        return is_given_up.result()
+
+    def _record(self, granter: tenure.Granter) -> None:
+        """Records the leases of the next TTL in advance, so that no heartbeat waits for that."""
+        started_at = time.monotonic()
+        granter.heartbeat(LEASE_KEY, ttl=2 * self.ttl, nonce=None)
+        self._recorded_until = started_at + self.ttl
+
+    def _promote(self, granter: tenure.Granter, version: int) -> None:
+        """Stores the successor. Call it after the deadline, when the logs are worth comparing."""
+        started_at = time.monotonic()
+        self._probe_all()
+        while self._leads_after(granter, self.ttl / 50):
+            fresh = [peer for peer in self.peers.values() if peer.probed_at >= started_at]
+            is_overdue = time.monotonic() - started_at >= self.ttl / 2
+            if len(fresh) < (self.quorum if is_overdue else len(self.peers)):
+                continue
+            # One failover after another would otherwise raise the version past such a server's.
+            if ahead := [peer for peer in fresh if peer.version >= version]:
+                for peer in ahead:
+                    self._report_version(peer, peer.version)
+                self._report(f"cannot promote in version {version}: a server already knows it")
                 continue
             best = max(fresh, key=lambda peer: peer.position)
-            if self._try_promote(best):
-                return
-
-    def _lease_expired(self) -> bool:
-        with contextlib.suppress(tenure.Error):
-            assert self._granter is not None
-            issued = self._granter.issued_lease(LEASE_KEY)
-            return issued is None or issued.acknowledged or issued.remaining <= 0
-        return False
-
-    def _try_promote(self, peer: Peer) -> bool:
-        # Another controller may have used higher epochs than this one.
-        seen = max(self.epoch, *(max(other.version, *other.position[:1]) for other in self.peers))
-        with contextlib.suppress(tenure.Error):
-            assert self._granter is not None
-            issued = self._granter.issued_lease(LEASE_KEY)
-            epoch = self._granter.promote(
-                LEASE_KEY, peer.name, max(seen, issued.epoch if issued else 0) + 1
-            )
-            peer.last_seen = time.monotonic()
-            with self._lock:
-                self.epoch, self.primary = epoch, peer
-            self.promotions.append((time.monotonic(), peer.name, epoch))
-            self.log(f"promoted {peer.name} in epoch {epoch}")
-            return True
-        return False
-
-    def _is_leader(self) -> bool:
-        """Returns whether this controller is the leader, after campaigning if it was not."""
-        if self._granter is not None and self._granter.is_leader:
-            return True
-        with contextlib.suppress(tenure.Error):
-            self._granter = self._node.granter("kvgate/controller", timeout=0)
-            return True
-        return False
+            granter.promote(LEASE_KEY, best.name, version + 1)
+            self.promotions.append((time.monotonic(), best.name, version))
+            self._reported.clear()
+            return
 
 
 def parse_servers(words: Sequence[str]) -> dict[str, tuple[str, int]]:
@@ -276,7 +321,13 @@ def main() -> None:
     parser.add_argument("servers", nargs="+", metavar="NAME=HOST:PORT")
     parser.add_argument("--ttl", type=float, default=2.0, help="lease TTL in seconds")
     parser.add_argument("--replicas-ack", type=int, default=0, help="the servers' min-replicas-ack")
-    parser.add_argument("--data-dir", help="directory that persists issued leases and epochs")
+    parser.add_argument("--data-dir", help="directory that stores the primary and its version")
+    parser.add_argument(
+        "--min-version",
+        type=int,
+        default=0,
+        help="if the stored version is lower or lost, choose a primary in this version",
+    )
     arguments = parser.parse_args()
     settings = (
         {"data_dir": arguments.data_dir, "node_id": "controller"} if arguments.data_dir else {}
@@ -286,6 +337,7 @@ def main() -> None:
             parse_servers(arguments.servers),
             arguments.ttl,
             replicas_ack=arguments.replicas_ack,
+            min_version=arguments.min_version,
             node=node,
             log=lambda text: print(text, flush=True),
         )

@@ -27,7 +27,7 @@ sys.path[:0] = [
     str(ROOT / "tests/python/support"),
 ]
 
-from controller import Controller  # noqa: E402
+from controller import Controller, Peer  # noqa: E402
 from history import Write, lost, split_brain  # noqa: E402
 from kvgate import BLOCKED, UNCERTAIN, Server, free_port  # noqa: E402
 
@@ -46,10 +46,6 @@ class Verdict(NamedTuple):
 
     split_brain: list[Write]
     lost: list[Write]
-
-
-class PrimaryChangedError(Exception):
-    """The primary changed before the fault was injected."""
 
 
 class Writer:
@@ -133,6 +129,8 @@ class Run:
                 bind=host,
             )
             server.host, server.prefix, server.port = host, prefix, free_port()
+            server.has_controller = True
+            server.id = Peer(name, host, server.port).id
             self.servers[name] = server
         self.controller = Controller(
             {name: (server.host, server.port) for name, server in self.servers.items()},
@@ -165,8 +163,8 @@ class Run:
         if self.gated:
             return int(client.execute_command("LASTEPOCH"))
         epochs = [
-            epoch
-            for at, name, epoch in list(self.controller.promotions)
+            version + 1
+            for at, name, version in list(self.controller.promotions)
             if name == server.name and at <= acknowledged
         ]
         return max(epochs, default=0)
@@ -194,18 +192,10 @@ class Run:
 
     def inject(self, kind: str) -> None:
         length = self.random.uniform(1.5, 3.5) * self.ttl
-        while not self.try_inject(kind, self.wait_primary(), length):
-            pass
+        name = self.wait_primary()
+        with getattr(self, kind)(name, self.servers[name], length):
+            time.sleep(length)  # the duration of the fault
         self.injected[kind] += 1
-
-    def try_inject(self, kind: str, name: str, length: float) -> bool:
-        """Injects a fault into a server. Returns false if it is no longer the primary."""
-        try:
-            with getattr(self, kind)(name, self.servers[name], length):
-                time.sleep(length)  # the duration of the fault
-        except PrimaryChangedError:
-            return False
-        return True
 
     @contextlib.contextmanager
     def cut_from_controller(self, name: str, _server: Server, _length: float) -> Iterator[None]:
@@ -237,30 +227,21 @@ class Run:
 
     @contextlib.contextmanager
     def stopped_with_heartbeat_queued(
-        self, name: str, server: Server, _length: float
+        self, _name: str, server: Server, _length: float
     ) -> Iterator[None]:
         """Queues a heartbeat in the socket of a paused server.
 
-        Its TTL must not count from the time of receipt.
+        Its TTL must not count from the time of receipt. The pause outlasts that TTL, so the
+        controller need not know of this heartbeat.
         """
-        peer = next(peer for peer in self.controller.peers if peer.name == name)
-        nonce, epoch = server.nonce(), self.controller.epoch
-        # Record this lease in the controller, like any other.
-        if self.controller.issue_lease(peer, epoch) is None:
-            raise PrimaryChangedError
+        version = int(server.command("CLUSTERX", "VERSION"))
+        nonce = 0
+        # After a failover in this very moment, the version is stale and there is no nonce.
+        with contextlib.suppress(redis.ResponseError):
+            nonce = server.nonce(version + 1)
         server.freeze()
-        words = [
-            str(w).encode()
-            for w in (
-                "CLUSTERX",
-                "HEARTBEAT",
-                peer.id,
-                int(self.ttl * 1000),
-                epoch - 1,
-                "NONCE",
-                nonce,
-            )
-        ]
+        request = "CLUSTERX", "HEARTBEAT", server.id, int(self.ttl * 1000), version, "NONCE", nonce
+        words = [str(word).encode() for word in request]
         with socket.create_connection((server.host, server.port), LIMIT) as queued:
             queued.sendall(
                 b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words)
@@ -308,9 +289,9 @@ class Run:
         """Waits for a primary that acknowledges writes, and returns its name."""
 
         def acknowledges() -> str:
-            primary = self.controller.primary
-            if primary is None:
+            if (topology := self.controller.topology) is None:
                 return ""
+            primary = topology.primary
             try:
                 with self.servers[primary.name].client(socket_timeout=2 * self.ttl) as client:
                     client.set("probe", "1")

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import redis
+from faults import Controller
 from kvgate import ROOT, Server
 
+import tenure
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
 StartServer = Callable[..., Server]
 PROGRAM = ROOT / "examples/kvgate/controller.py"
+LEASE_KEY = "kvgate/primary"
 
 
 class Program:
@@ -50,8 +56,21 @@ class Program:
 
 
 @pytest.fixture
-def cluster(start_server: StartServer, tmp_path: Path) -> Iterator[tuple[list[Server], Program]]:
-    servers = [start_server(name) for name in "abc"]
+def servers(start_server: StartServer) -> list[Server]:
+    return [start_server(name, has_controller=True) for name in "abc"]
+
+
+@pytest.fixture
+def store() -> Iterator[tenure.Node]:
+    """A controller's store, in which a is the primary of version 3."""
+    with tenure.Node() as node:
+        with node.granter("kvgate/controller") as granter:
+            granter.promote(LEASE_KEY, "a", 4)
+        yield node
+
+
+@pytest.fixture
+def cluster(servers: list[Server], tmp_path: Path) -> Iterator[tuple[list[Server], Program]]:
     program = Program(servers, tmp_path)
     program.start()
     yield servers, program
@@ -70,6 +89,132 @@ def primary_of(servers: list[Server], among: str = "abc") -> Server | None:
         except (redis.RedisError, OSError):
             continue
     return None
+
+
+def addresses(servers: list[Server]) -> dict[str, tuple[str, int]]:
+    return {server.name: (server.host, server.port) for server in servers}
+
+
+def versions(servers: list[Server]) -> list[int]:
+    return [int(server.command("CLUSTERX", "VERSION")) for server in servers]
+
+
+def wait_renewals(server: Server, count: int) -> None:
+    goal = server.lease()["lease_renewals"] + count
+    wait_until(lambda: server.lease()["lease_renewals"] >= goal, "heartbeats")
+
+
+def test_restart_resumes_the_primary_without_closing_it(
+    servers: list[Server], store: tenure.Node
+) -> None:
+    a = servers[0]
+    for _ in range(2):
+        before = a.lease()["lease_grants"] + a.lease()["lease_renewals"]
+        with Controller(addresses(servers), scaled(30), node=store):
+            wait_until(
+                lambda n=before: a.lease()["lease_grants"] + a.lease()["lease_renewals"] > n,
+                "a heartbeat",
+            )
+            assert primary_of(servers) is a
+            assert (a.lease()["lease_epoch"], a.lease()["lease_losses"]) == (4, 0)
+            wait_until(lambda: versions(servers) == [3, 3, 3], "the heartbeats' version")
+
+
+def test_successor_waits_for_a_longer_lease_of_the_previous_controller(
+    servers: list[Server], store: tenure.Node
+) -> None:
+    a, ttl = servers[0], scaled(2.0)
+    with Controller(addresses(servers), 3 * ttl, node=store):
+        wait_until(lambda: primary_of(servers), "a primary")
+    with Controller(addresses(servers), ttl, node=store, reachable=lambda name: name != "a"):
+        wait_until(lambda: primary_of(servers, "bc"), "a successor")
+        assert primary_of([a]) is None
+
+
+def test_lost_store_needs_an_operator(servers: list[Server]) -> None:
+    a, b, _ = servers
+    for server in (a, b):
+        server.command("CLUSTERX", "SETNODEID", server.id)
+        server.set_nodes(7, (b, "master"), (a, "slave"))
+    b.grant_lease(epoch=8, ttl_ms=300_000)
+    b.command("SET", "key", "kept")
+    b.kill()
+    b.start()
+    log: list[str] = []
+    with Controller(addresses(servers), scaled(1.0), log=log.append):
+        wait_until(lambda: any("cannot promote" in line for line in log), "the refusal")
+    assert any("b knows version 7" in line for line in log)
+    assert versions(servers) == [7, 7, -1]
+    assert primary_of(servers) is None
+    with Controller(addresses(servers), scaled(2.0), replicas_ack=1, min_version=20):
+        wait_until(lambda: min(versions(servers)) >= 20, "the operator's version")
+        wait_until(lambda: primary_of(servers), "a primary")
+
+
+@pytest.mark.parametrize("problem", ["a knows version 9", "gate.ttl_max_ms"])
+def test_problem_that_no_failover_cures_is_reported(
+    start_server: StartServer, store: tenure.Node, problem: str
+) -> None:
+    is_stale = "version" in problem
+    a = start_server("a", [] if is_stale else ["gate.ttl_max_ms=200"])
+    b = start_server("b", has_controller=True)
+    if is_stale:
+        a.set_nodes(9, (a, "master"))
+    log: list[str] = []
+    ttl = scaled(4.0)
+    with Controller(addresses([a, b]), ttl, node=store, log=log.append) as controller:
+        wait_until(lambda: any(problem in line for line in log), "the report")
+        # A controller that took these replies for failures would give up after half a TTL.
+        end = time.monotonic() + 0.75 * ttl
+        wait_until(lambda: time.monotonic() > end, "several heartbeats")
+        assert controller.topology is not None
+        wait_until(lambda: versions([a, b]) == [9 if is_stale else 3, 3], "the topology")
+    assert primary_of([a, b]) is None
+
+
+def test_heartbeats_wait_for_no_other_server_and_not_for_the_store(
+    servers: list[Server], store: tenure.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_stalled, released = threading.Event(), threading.Event()
+
+    def stall(*_: object, **__: object) -> None:
+        is_stalled.set()
+        released.wait()
+
+    def reachable(name: str) -> bool:
+        return name == "a" or released.wait()
+
+    with contextlib.ExitStack() as stack:
+        ttl = scaled(10.0)
+        stack.enter_context(Controller(addresses(servers), ttl, node=store, reachable=reachable))
+        stack.callback(released.set)
+        wait_until(lambda: primary_of(servers), "a primary")
+        monkeypatch.setattr(tenure.Granter, "heartbeat", stall)
+        assert is_stalled.wait(LIMIT)
+        wait_renewals(servers[0], 1)
+
+
+@pytest.mark.suite("variants")
+def test_cluster_client_leaves_a_primary_that_is_cut_off(
+    servers: list[Server], store: tenure.Node
+) -> None:
+    cut_off: set[str] = set()
+    with Controller(
+        addresses(servers), scaled(2.0), node=store, reachable=lambda name: name not in cut_off
+    ):
+        first = wait_until(lambda: primary_of(servers), "a primary")
+        wait_until(lambda: len(set(versions(servers))) == 1, "the topology")
+        with redis.RedisCluster(first.host, first.port, socket_timeout=LIMIT) as client:
+            cut_off.add(first.name)
+            wait_until(lambda: primary_of(servers, "abc".replace(first.name, "")), "a successor")
+
+            def writes() -> bool:
+                with contextlib.suppress(redis.RedisError):
+                    return bool(client.set("key", "1"))
+                return False
+
+            wait_until(writes, "the client to follow")
+    assert first.command("KEYS", "key") == []
 
 
 @pytest.mark.suite("slow")
@@ -92,19 +237,15 @@ def test_controller_fails_over_and_persists_its_leases(
         assert int(client.execute_command("LASTEPOCH")) == 0
     after = second.lease()["lease_epoch"]
     assert after > epoch
-    # The restarted controller waits for the leases it issued to expire, and uses a higher epoch.
+    # The restarted controller resumes the stored primary in its epoch.
     program.kill()
+    starts = program.log().count("renewing ")
     program.start()
-    third = wait_until(
-        lambda: next((s for s in servers if s.process and s.lease()["lease_epoch"] > after), None),
-        "a new epoch",
-    )
-    wait_until(lambda: primary_of([third]), "its writes")
-    promoted = "promoted "
-    wait_until(lambda: program.log().count(promoted) >= 3, "the log")
-    # Each promotion follows one of the controller's two starts, or an unreachable primary.
-    log = program.log()
-    assert log.count(promoted) <= 2 + log.count("has been unreachable"), log
+    wait_until(lambda: program.log().count("renewing ") > starts, "the restart")
+    renewed = [line for line in program.log().splitlines() if line.startswith("renewing ")]
+    assert renewed[starts] == renewed[starts - 1]
+    third = wait_until(lambda: primary_of(servers, others), "its writes")
+    wait_renewals(third, 1)
     # The killed server rejoins as a replica of the current primary.
     first.start()
     wait_until(
