@@ -128,7 +128,7 @@ fn a_thousand_other_connections_do_not_cost_the_lease() {
     }
 }
 
-/// The TTL and the timeout are those of "The controller's rules" in examples/kvgate/kvrocks.md.
+/// The TTL and the timeout are those of "Rules of progress" in docs/reference/heartbeats.md.
 #[test]
 fn one_lost_heartbeat_or_reply_is_harmless() {
     for is_reply_lost in [false, true] {

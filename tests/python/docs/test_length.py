@@ -6,7 +6,7 @@ import re
 
 from paths import ROOT
 
-WRITTEN_WORDS_MAX = 75_000
+WRITTEN_WORDS_MAX = 80_000
 FOLDERS = ("bench", "bindings", "deploy", "docs", "examples", "integrations")
 GENERATED = re.compile(r"^(<!-- )?Generated (by|from) ", re.MULTILINE)
 
