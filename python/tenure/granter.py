@@ -121,20 +121,32 @@ class Granter(NonCopyable):
         :class:`~tenure.gate.HeartbeatReceiver`. Five times per ``ttl``, it records the lease and
         calls ``send(holder, version, ttl)``, with the epoch minus 1 and the TTL in seconds.
 
-        ``send`` sends one heartbeat, waits for the reply, and returns whether the lease was
-        renewed. If no reply arrives within a fifth of ``ttl``, it must close its connection and
-        return ``False``. See "The controller's rules" in ``examples/kvgate/kvrocks.md``.
+        ``send`` sends one heartbeat, waits for the reply, and returns whether that reply counts as
+        alive. If none arrives within a fifth of ``ttl``, it must close its connection and return
+        ``False``. ``docs/reference/heartbeats.md`` lists the replies.
 
-        Returns once three heartbeats in a row have failed and none has succeeded for half of
-        ``ttl``. The caller then chooses the next holder. Also returns when ``stop`` is set, or
-        after another thread has called :meth:`acknowledge` or :meth:`promote`. Raises the errors of
-        ``send`` and of the granter, such as ``FencedError``.
+        The loop gives the holder up once three heartbeats in a row have failed and none has
+        succeeded for half of ``ttl``. It returns when the holder's lease has expired, so the caller
+        can then compare the logs and choose the next holder. It also returns when ``stop`` is set,
+        or after another thread has called :meth:`acknowledge` or :meth:`promote`. Raises the errors
+        of ``send`` and of the granter, such as ``FencedError``.
         """
-        loop = HeartbeatLoop(self._core, key, holder, ttl)
-        stop = threading.Event() if stop is None else stop
-        while loop.pause is not None and not stop.wait(loop.pause):
-            if (version := loop.record()) is not None:
-                loop.report(send(holder, version, loop.ttl))
+        _run(HeartbeatLoop.promoting(self._core, key, holder, ttl), send, stop)
+
+    def resume(
+        self,
+        key: Key,
+        send: Callable[[str, int, float], bool],
+        *,
+        ttl: Duration,
+        stop: threading.Event | None = None,
+    ) -> None:
+        """Like :meth:`promote_and_renew`, but renews the recorded holder at once, in its epoch.
+
+        Call it first when a controller starts or takes over, so that a healthy primary keeps
+        writing. Returns at once if the lease was never issued, or if its holder has stepped down.
+        """
+        _run(HeartbeatLoop.resuming(self._core, key, ttl), send, stop)
 
     def acknowledge(self, key: Key, epoch: int) -> None:
         """Records that the holder of the lease ``key`` has stopped writing in ``epoch``.
@@ -166,3 +178,12 @@ class Granter(NonCopyable):
 
     def __repr__(self) -> str:
         return f"<tenure.Granter term={self.term}>"
+
+
+def _run(
+    loop: HeartbeatLoop, send: Callable[[str, int, float], bool], stop: threading.Event | None
+) -> None:
+    stop = threading.Event() if stop is None else stop
+    while loop.pause is not None and not stop.wait(loop.pause):
+        if (heartbeat := loop.record()) is not None:
+            loop.report(send(*heartbeat))

@@ -72,12 +72,21 @@ class Granter(NonCopyable):
         ``send`` runs on the event loop, and must also close its connection if it is cancelled. See
         :meth:`tenure.Granter.promote_and_renew`.
         """
-        loop = HeartbeatLoop(self._sync._core, key, holder, ttl)
-        stop = asyncio.Event() if stop is None else stop
-        while loop.pause is not None and not await wait_for_event(stop, loop.pause):
-            if (version := await to_thread(loop.record)) is not None:
-                result = send(holder, version, loop.ttl)
-                loop.report(await result if inspect.isawaitable(result) else result)
+        await _run(HeartbeatLoop.promoting(self._sync._core, key, holder, ttl), send, stop)
+
+    async def resume(
+        self,
+        key: Key,
+        send: Callable[[str, int, float], Awaitable[bool] | bool],
+        *,
+        ttl: Duration,
+        stop: asyncio.Event | None = None,
+    ) -> None:
+        """Like :meth:`promote_and_renew`, but renews the recorded holder at once, in its epoch.
+
+        See :meth:`tenure.Granter.resume`.
+        """
+        await _run(HeartbeatLoop.resuming(self._sync._core, key, ttl), send, stop)
 
     async def acknowledge(self, key: Key, epoch: int) -> None:
         """Records that the holder has stopped writing in ``epoch``.
@@ -106,3 +115,15 @@ class Granter(NonCopyable):
 
     async def __aexit__(self, *_: object) -> None:
         await to_thread(self._sync.__exit__)
+
+
+async def _run(
+    loop: HeartbeatLoop,
+    send: Callable[[str, int, float], Awaitable[bool] | bool],
+    stop: asyncio.Event | None,
+) -> None:
+    stop = asyncio.Event() if stop is None else stop
+    while loop.pause is not None and not await wait_for_event(stop, loop.pause):
+        if (heartbeat := await to_thread(loop.record)) is not None:
+            result = send(*heartbeat)
+            loop.report(await result if inspect.isawaitable(result) else result)

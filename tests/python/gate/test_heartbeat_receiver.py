@@ -114,6 +114,45 @@ async def test_stop_ends_the_wait_for_the_next_heartbeat(api):
     await api(node.close())
 
 
+async def test_loop_returns_only_once_the_lease_of_a_failed_holder_has_expired(api):
+    node = await api.node()
+    granter = await api(node.granter("controller", ttl=LIMIT))
+    await api(granter.promote_and_renew("kv", "a", lambda *_: False, ttl=0.5))
+    # This would raise TooEarlyError if the holder could still write.
+    assert await api(granter.promote("kv", "b")) == 2
+    await api(node.close())
+
+
+@pytest.mark.parametrize("remaining", [0.1, 3600], ids=["expired", "valid"])
+async def test_next_granter_resumes_the_holder_in_its_epoch(api, remaining):
+    stop, sent = asyncio.Event() if api.is_async else threading.Event(), []
+
+    def send(*heartbeat):
+        sent.append(heartbeat)
+        stop.set()
+        return True
+
+    node = await api.node()
+    first = await api(node.granter("controller", ttl=LIMIT))
+    await api(first.promote("kv", "a", 7))
+    await api(first.heartbeat("kv", ttl=remaining, nonce=None))
+    await api(first.resign())
+    await asyncio.sleep(0.2)
+    second = await api(node.granter("controller", ttl=LIMIT))
+    await api(second.resume("kv", send, ttl=5, stop=stop))
+    assert sent == [("a", 6, 5.0)]
+    await api(node.close())
+
+
+def test_resume_sends_nothing_without_a_holder(node):
+    with node.granter("controller", ttl=LIMIT) as granter:
+        granter.resume("kv", pytest.fail, ttl=3600)
+        epoch = granter.promote("kv", "a")
+        granter.heartbeat("kv", ttl=3600, nonce=None)
+        granter.acknowledge("kv", epoch)
+        granter.resume("kv", pytest.fail, ttl=3600)
+
+
 def test_loop_ends_after_a_switchover(node):
     versions = []
 
