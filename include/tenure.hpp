@@ -14,6 +14,7 @@
 #include "tenure/gate.hpp"
 #include "tenure/granter.hpp"
 #include "tenure/groups.hpp"
+#include "tenure/heartbeat_lease.hpp"
 #include "tenure/lock.hpp"
 #include "tenure/lock_service.hpp"
 #include "tenure/node.hpp"

@@ -49,7 +49,7 @@ for name in arguments verbs gates panics granter arguments_granter panics_grante
   $with_directory; do
   cc -std=c11 "${flags[@]}" "$root/tests/c/$name.c" "$library" -o "$out/$name" "${system[@]}"
 done
-for name in wrapper lock permits maintenance orchestrator; do
+for name in wrapper lock permits heartbeat_lease maintenance orchestrator; do
   [ $name = orchestrator ] && as=orchestrator_cpp || as=$name
   c++ -std=c++17 "${flags[@]}" "$root/tests/cpp/$name.cpp" "$library" -o "$out/$as" "${system[@]}"
 done
@@ -58,7 +58,7 @@ c++ -std=c++17 "${flags[@]}" "$root/tests/cpp/gated_db.cpp" "$library" -o "$out/
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
   arguments_groups panics_groups arguments_replica panics_replica arguments_shards panics_shards \
   orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock \
-  permits arguments_permit; do
+  permits heartbeat_lease arguments_permit; do
   check $name
 done
 for name in $with_directory wrapper gated_db; do

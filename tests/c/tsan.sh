@@ -59,9 +59,11 @@ fi
 for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator fuzz; do
   build $name "$root/tests/c/$name.c"
 done
-for name in lock maintenance permits; do build $name "$root/tests/cpp/$name.cpp"; done
+for name in lock maintenance permits heartbeat_lease; do
+  build $name "$root/tests/cpp/$name.cpp"
+done
 for name in verbs gates granter orchestrator orchestrator_host panics panics_orchestrator lock \
-  maintenance permits; do
+  maintenance permits heartbeat_lease; do
   run $name
 done
 run fuzz 1 300

@@ -215,6 +215,12 @@ def test_owners_and_borrowers_of_permits(prefix, tmp_path, flags):
     run([compile_program(prefix, source, out, *flags, compiler="c++")])
 
 
+@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+def test_heartbeat_lease(prefix, tmp_path, flags):
+    source, out = ["tests/cpp/heartbeat_lease.cpp"], tmp_path / "heartbeat_lease"
+    run([compile_program(prefix, source, out, *flags, compiler="c++")])
+
+
 @pytest.mark.suite("variants")
 def test_daemon_logs_the_exception_of_a_callback(prefix, tmp_path):
     source, out = ["tests/cpp/log.cpp"], tmp_path / "log"

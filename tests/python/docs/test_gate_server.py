@@ -20,7 +20,7 @@ SOURCE, SESSION, _ = examples("gate-server")
 LONG_TTL_MS = 300_000
 CHANGES = {
     # A busy machine may stall a gate for longer than its refresh window.
-    'gate("writes")': 'gate("writes", {{"gate.refresh_window_ms", "10000"}})',
+    "Lease lease;": 'Lease lease{tenure::Settings{{"gate.refresh_window_ms", "10000"}}};',
     # A command on the key `slow` waits inside the database, until the test lets it go on.
     "lock(mutex);": 'lock(mutex); if (key == "slow") std::cout << std::endl, std::cin.get();',
 }
