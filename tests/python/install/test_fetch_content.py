@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 import tenure
+from docpages import examples
 from fetchcontent import GENERATORS, Consumer
-from native import run_build
+from native import run, run_build
 from paths import DEV_BUILD, ROOT
 
 pytestmark = pytest.mark.suite("slow")
@@ -24,6 +25,21 @@ case " $* " in *" --locked "*) ;; *) echo "cargo was run without --locked"; exit
 while [ "$1" != --target-dir ]; do shift; done
 mkdir -p "$2/$4/release"
 ln -sf "{libraries}"/libtenure.* "$2/$4/release"
+"""
+KVROCKS_PROJECT = """cmake_minimum_required(VERSION 3.16)
+project(server CXX)
+set(CMAKE_CXX_STANDARD 20)
+{block}
+add_executable(server main.cpp)
+target_link_libraries(server PRIVATE ${{EXTERNAL_LIBS}})
+"""
+KVROCKS_PROGRAM = """#ifdef ENABLE_MASTER_LEASE
+#include <cstdio>
+#include <tenure/heartbeat_lease.hpp>
+int main() { std::puts(to_string(tenure::GateMode::BlockWrite)); }
+#else
+int main() {}
+#endif
 """
 
 
@@ -94,3 +110,14 @@ def test_tarball_needs_no_rust(tarball, tmp_path, tool, static):
     consumer.configure(f"URL;{tarball}", static=static)
     consumer.build()
     consumer.check(tenure.__version__, static=static)
+
+
+@pytest.mark.parametrize("is_enabled", [False, True], ids=["without", "with"])
+def test_kvrocks_page_links_the_tarball_only_on_request(tarball, tmp_path, is_enabled):
+    (block,) = examples("master-lease-cmake")
+    (tmp_path / "CMakeLists.txt").write_text(KVROCKS_PROJECT.format(block=block))
+    (tmp_path / "main.cpp").write_text(KVROCKS_PROGRAM)
+    options = [f"-DTENURE_URL={tarball}"] if is_enabled else []
+    run_build(["cmake", "-S", tmp_path, "-B", tmp_path / "build", *options])
+    run_build(["cmake", "--build", tmp_path / "build"])
+    assert run([tmp_path / "build/server"]).stdout == ("block-write\n" if is_enabled else "")
