@@ -19,7 +19,11 @@ from tenure.shards import key_slot
 
 @dataclass(frozen=True)
 class Server:
-    """The configuration of one server. It stays the same across restarts."""
+    """The configuration of one server. It stays the same across restarts.
+
+    The checks of a heartbeat lease have no Tenure cluster and no proxy. In them, ``cluster``,
+    ``group`` and ``mode`` are empty, and ``advertised`` is the server's own address.
+    """
 
     name: str
     """Node ID under which the server must connect to Tenure."""
@@ -66,7 +70,30 @@ class Server:
             )
 
 
-class Adapter(abc.ABC):
+class BaseAdapter(abc.ABC):
+    """Controls a server's process. It is the base class of all adapters."""
+
+    @abc.abstractmethod
+    def start(self, server: Server) -> subprocess.Popen[bytes]:
+        """Starts a server in the foreground, usually with :meth:`Server.spawn`.
+
+        Do not wait for the server to become ready: the Tenure cluster may be unreachable.
+        """
+
+    def stop(self, process: subprocess.Popen[bytes]) -> None:
+        """Kills a server as in a crash. Override it if the server has child processes."""
+        process.kill()
+
+    def pause(self, process: subprocess.Popen[bytes]) -> None:
+        """Suspends a server with SIGSTOP. Override it if the server has child processes."""
+        process.send_signal(signal.SIGSTOP)
+
+    def resume(self, process: subprocess.Popen[bytes]) -> None:
+        """Resumes a server after :meth:`pause`."""
+        process.send_signal(signal.SIGCONT)
+
+
+class Adapter(BaseAdapter):
     """Starts the database's servers, and writes and reads keys.
 
     ``write`` and ``read`` may be called from any thread. They must talk only to the given server,
@@ -88,28 +115,9 @@ class Adapter(abc.ABC):
     It must exceed the server's own delays, such as its sleeps between attempts to reconnect.
     """
 
-    @abc.abstractmethod
-    def start(self, server: Server) -> subprocess.Popen[bytes]:
-        """Starts a server in the foreground, usually with :meth:`Server.spawn`.
-
-        Do not wait for the server to become ready: the Tenure cluster may be unreachable.
-        """
-
-    def stop(self, process: subprocess.Popen[bytes]) -> None:
-        """Kills a server as in a crash. Override it if the server has child processes."""
-        process.kill()
-
     def shut_down(self, process: subprocess.Popen[bytes]) -> None:
         """Starts a graceful shutdown, as SIGTERM does. Optional: it enables one check."""
         raise NotImplementedError
-
-    def pause(self, process: subprocess.Popen[bytes]) -> None:
-        """Suspends a server with SIGSTOP. Override it if the server has child processes."""
-        process.send_signal(signal.SIGSTOP)
-
-    def resume(self, process: subprocess.Popen[bytes]) -> None:
-        """Resumes a server after :meth:`pause`."""
-        process.send_signal(signal.SIGCONT)
 
     @contextlib.contextmanager
     def failed_disk(self, server: Server, process: subprocess.Popen[bytes]) -> Iterator[None]:  # noqa: ARG002
@@ -171,6 +179,6 @@ class Adapter(abc.ABC):
         return key_slot(key)
 
 
-def implements(adapter: Adapter, method: str) -> bool:
-    """Returns whether an adapter overrides an optional method."""
-    return getattr(type(adapter), method) is not getattr(Adapter, method)
+def implements(adapter: BaseAdapter, method: str, interface: type = Adapter) -> bool:
+    """Returns whether an adapter overrides an optional method of its interface."""
+    return getattr(type(adapter), method) is not getattr(interface, method)

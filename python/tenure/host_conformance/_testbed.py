@@ -1,4 +1,4 @@
-"""The processes, network and disks of one conformance check, and the operator's commands."""
+"""The Tenure cluster, network and disks of a host's check, and the operator's commands."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import functools
 import json
 import os
 import shutil
-import socket
-import subprocess
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,15 +17,15 @@ from tenure._runtime.threads import now
 from tenure.conformance import TIMEOUT_S
 from tenure.errors import Error, OperationTimeout
 from tenure.host_conformance._adapter import Adapter, Server
-from tenure.host_conformance._failures import HostFailure, Inconclusive, Mistake
+from tenure.host_conformance._failures import Mistake
 from tenure.host_conformance._network import ServerNetwork
+from tenure.host_conformance._processes import Processes
 from tenure.testing import Cluster
 
 T = TypeVar("T")
 Symptom = tuple[Mistake, str]
 """A mistake that would explain why a step does not complete, and the evidence for it."""
 
-_POLL_INTERVAL_S = 0.05
 _REPORT_INTERVAL_S = 1.5
 """Within this time, a server normally reports that its position has advanced."""
 _MAX_ROUND_S = 5.0
@@ -43,7 +41,7 @@ _ERROR = "{callback}() failed: {message}"
 _MIGRATION = "migration {id}: step {step}, {attempt} failed cutover attempts, note {note!r}"
 
 
-class Testbed:
+class Testbed(Processes[Adapter]):
     """A Tenure cluster and the servers of some groups. Closing ``stack`` stops them all."""
 
     def __init__(
@@ -55,24 +53,18 @@ class Testbed:
         directory: Path,
         timeout: float,
     ) -> None:
-        self.adapter, self.mode, self.groups = adapter, mode, groups
+        self.mode, self.groups = mode, groups
         self.patience = adapter.patience * max(1, timeout / TIMEOUT_S)
-        self.last_error = "none"
-        self._directory, self._timeout = directory, timeout
-        self._steps: list[str] = []
-        self._started = now()
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._paused: set[str] = set()
         self._killed: set[int] = set()
         """The IDs under which the killed processes had registered."""
-        self._may_exit: str | None = None
         self._cluster = stack.enter_context(Cluster(directory / "tenure", 1))
         self._cluster._network.pids[_KIT] = os.getpid()
         self.client = self._cluster.connect(request_timeout=timeout)
         self.shards = stack.enter_context(self.client.shards())
         self.network = ServerNetwork([name for names in groups.values() for name in names])
         stack.callback(self.network.close)
-        stack.callback(lambda: self._stop(*self._processes))
+        # The servers must stop before the network and the cluster, so they enter the stack last.
+        super().__init__(stack, adapter, directory, timeout)
         self.servers = {
             name: self._configure(name, group) for group, names in groups.items() for name in names
         }
@@ -121,14 +113,8 @@ class Testbed:
             raise self.failure(*_not_empty(replica["node"], replica))
         return status["primary"] is not None
 
-    # Reporting
-
-    def note(self, step: str) -> None:
-        """Records a step for the report of a failure."""
-        self._steps.append(f"  {now() - self._started:5.1f} s  {step}")
-
-    def _report(self, headline: str) -> str:
-        lines = [headline, "steps:", *self._steps]
+    def _describe_state(self) -> list[str]:
+        lines = []
         with contextlib.suppress(Error):
             for group in self.client.groups.list():
                 lines.append(f"group {group['name']}: primary {group['primary'] or 'none'}")
@@ -136,18 +122,7 @@ class Testbed:
                 lines += [f"  {_describe(replica)}" for replica in group["replicas"]]
             migrations = self.shards.migrations()
             lines += [_MIGRATION.format(**row) for row in migrations["open"] + migrations["ended"]]
-        return "\n".join([*lines, f"logs and data: {self._directory}"])
-
-    def failure(self, mistake: Mistake, evidence: str) -> HostFailure:
-        """Returns the exception for a broken guarantee."""
-        return HostFailure(mistake, self._report(f"evidence: {evidence}"))
-
-    def inconclusive(self, reason: str) -> Inconclusive:
-        """Returns the exception for a check that cannot continue."""
-        silent = [self.servers[name] for name in self._processes if not self.is_listening(name)]
-        lines = [f"{s.name} does not listen on {s.host}:{s.port}" for s in silent]
-        headline = "\n".join([f"cannot complete the check: {reason}", *lines])
-        return Inconclusive(self._report(headline))
+        return lines
 
     # Waiting
 
@@ -179,21 +154,7 @@ class Testbed:
                             raise self.failure(mistake, f"{waited}: {evidence}")
             except Error as error:
                 self.last_error = str(error)
-            self._check_processes()
-            if now() > started + self._timeout + sum(durations.values()):
-                raise self.inconclusive(
-                    f"timed out after {now() - started:.0f} s waiting for {what}; on a slow "
-                    f"machine, raise the timeout\nlast error: {self.last_error}"
-                )
-            time.sleep(_POLL_INTERVAL_S)
-
-    def _check_processes(self) -> None:
-        for name, process in self._processes.items():
-            if process.poll() is not None and name != self._may_exit:
-                log = self.servers[name].log
-                output = log.read_text(errors="replace")[-2000:] if log.exists() else ""
-                status = process.returncode
-                raise self.inconclusive(f"server {name} exited with status {status}\n{output}")
+            self._keep_waiting(what, started, sum(durations.values()))
 
     def _callback_symptom(self) -> Symptom | None:
         """Finds a failing callback. The control is that its process keeps renewing its session."""
@@ -213,42 +174,17 @@ class Testbed:
 
     def start(self, *names: str) -> None:
         """Starts servers, without waiting for them."""
-        self.note(f"started {', '.join(names)}")
-        for name in names:
-            try:
-                self._processes[name] = self.adapter.start(self.servers[name])
-            except OSError as error:
-                raise self.inconclusive(f"cannot start server {name}: {error}") from error
-            self._cluster._network.pids[name] = self._processes[name].pid
+        super().start(*names)
+        self._cluster._network.pids.update({name: self._processes[name].pid for name in names})
 
     def kill(self, *names: str) -> None:
         """Crashes servers."""
-        self.note(f"killed {', '.join(names)}")
-        self._stop(*names)
+        super().kill(*names)
         self._forget(*names)
 
     def _forget(self, *names: str) -> None:
         nodes = self.wait(self.client.servers.list, "the list of nodes")
         self._killed.update(node["process"] for node in nodes if node["name"] in names)
-
-    def _stop(self, *names: str) -> None:
-        for name in names:
-            self.adapter.stop(self._processes[name])
-        for name in names:
-            self._processes.pop(name).wait()
-
-    @contextlib.contextmanager
-    def paused(self, name: str) -> Iterator[None]:
-        """Suspends a server for the duration of the block."""
-        self.note(f"paused {name}")
-        self.adapter.pause(self._processes[name])
-        self._paused.add(name)
-        try:
-            yield
-        finally:
-            self._paused.remove(name)
-            self.adapter.resume(self._processes[name])
-        self.note(f"resumed {name}")
 
     @contextlib.contextmanager
     def shutting_down(self, name: str) -> Iterator[None]:
@@ -340,13 +276,6 @@ class Testbed:
             self.last_error = f"a request to {name} failed: {error!r}"
             return False
         return True
-
-    def is_listening(self, name: str) -> bool:
-        """Returns whether a server accepts connections."""
-        server = self.servers[name]
-        with socket.socket() as probe:
-            probe.settimeout(1)
-            return probe.connect_ex((server.host, server.port)) == 0
 
     # Groups
 
