@@ -1,14 +1,17 @@
-"""Conformance adapters for kvgate, as a replica host and as a shard host.
+"""Conformance adapters for kvgate, as a replica host, as a shard host and with a heartbeat lease.
 
 python -m tenure.host_conformance examples/kvgate/conformance.py
 python -m tenure.host_conformance examples/kvgate/conformance.py:sharded
+python -m tenure.host_conformance examples/kvgate/conformance.py:leased
 """
 
 import os
 import socket
+import threading
+import time
 from pathlib import Path
 
-from tenure.host_conformance import Adapter
+from tenure.host_conformance import Adapter, RedisHeartbeatAdapter
 from tenure.shards import SLOTS
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target"))
@@ -63,5 +66,40 @@ class Kvgate(Adapter):
         command(server, "FLUSHALL")
 
 
+class LeasedKvgate(RedisHeartbeatAdapter):
+    """kvgate has no BLPOP, no Lua and no DEBUG SLEEP inside MULTI. Kvrocks needs only `start`."""
+
+    skipped = ("blocked_write",)
+
+    def start(self, server):
+        return server.spawn(
+            BINARY,
+            *("--bind", server.host, "--port", server.port, "--dir", server.directory),
+            *("--cluster-enabled", "yes", "--master-lease-mode", "block-write"),
+        )
+
+    def transaction(self, server, keys, value, seconds):
+        self.stall(server, seconds)
+        return super().transaction(server, keys, value, 0)
+
+    def script(self, server, keys, value, seconds):
+        self.stall(server, seconds)
+        words = [word for key in keys for word in (3, "SET", key, value)]
+        return self.request(server, "EVALWRITES", len(keys), *words)
+
+    def stall(self, server, seconds):
+        """Makes the storage hold back all writes for some time, and returns once it does."""
+        if not seconds:
+            return
+        words = ("DEBUG", "STALL", round(seconds * 1000))
+        stall = threading.Thread(target=self.request, args=(server, *words))
+        stall.start()
+        while "write_stalled:1" not in self.query(server, "INFO", "stats"):
+            if not stall.is_alive():
+                raise TimeoutError("the stall ended before the request was sent")
+            time.sleep(0.005)
+
+
 adapter = Kvgate()
 sharded = Kvgate(shards=SLOTS)
+leased = LeasedKvgate()

@@ -12,7 +12,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tenure.conformance import TIMEOUT_S
-from tenure.host_conformance import Adapter, HostFailure, Inconclusive, checks, run
+from tenure.host_conformance import (
+    Adapter,
+    HeartbeatAdapter,
+    HostFailure,
+    Inconclusive,
+    checks,
+    run,
+)
 
 
 def _run_file(file: str) -> dict[str, object]:
@@ -31,13 +38,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command and returns its exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m tenure.host_conformance",
-        description="Tests a replica host or a shard host for conformance.",
+        description="Tests a replica host, a shard host or a heartbeat lease for conformance.",
         epilog="Exit status 1: a check failed or was inconclusive.",
     )
     parser.add_argument(
         "adapter",
         metavar="FILE[:NAME]",
-        help="Python file (- for standard input), and its Adapter instance (default: adapter)",
+        help="Python file (- for standard input), and its adapter's variable (default: adapter)",
     )
     parser.add_argument(
         "--only", default="", help="run only the checks whose names contain this string"
@@ -54,8 +61,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if file != "-" and not (Path(file).is_file() or Path(file).is_fifo()):
         parser.error(f"cannot load the adapter: {file} is not a file")
     adapter = _run_file(file).get(name := name or "adapter")
-    if not isinstance(adapter, Adapter):
-        parser.error(f"cannot load the adapter: {file} must set `{name}` to an Adapter instance")
+    if not isinstance(adapter, (Adapter, HeartbeatAdapter)):
+        parser.error(
+            f"cannot load the adapter: {file} must set `{name}` to an Adapter instance or a "
+            "HeartbeatAdapter instance"
+        )
     selected = [check for check in checks(adapter) if options.only in str(check)]
     if not selected:
         parser.error(f"--only matches none of these checks: {', '.join(map(str, checks(adapter)))}")

@@ -206,10 +206,88 @@ class Mistake(enum.Enum):
         self.remedy = remedy
 
 
+class HeartbeatMistake(enum.Enum):
+    """Like :class:`Mistake`, for the checks of a heartbeat lease."""
+
+    UNGATED_WRITE = (
+        "the server accepts a write without a lease",
+        "take a permit before each write command, and open the gate in the mode block-write",
+    )
+    GATED_STORAGE_ONLY = (
+        "the server acknowledges a write that changes nothing without a lease",
+        "guard the reply as well as the storage: take the permit before the command reads, and "
+        "finish it before replying, even if nothing was written",
+    )
+    NO_REDIRECT = (
+        "the server rejects a write with an error after which clients do not look for the primary",
+        "if the gate rejects the permit, reply CLUSTERDOWN, or your protocol's equivalent",
+    )
+    TORN_REQUEST = (
+        "the server applies only a part of a request",
+        "let one permit span a whole transaction or script, and commit a transaction as one batch",
+    )
+    IGNORED_VERDICT = (
+        "the server acknowledges a request that has outlasted its lease",
+        "hold back all replies to a request until its permit has finished with the verdict held",
+    )
+    RETRIED_WRITE = (
+        "the server makes clients retry a request that has written something",
+        "reply CLUSTERDOWN only if nothing was written; an unknown outcome needs an error that "
+        "clients do not retry",
+    )
+    CLOSED_CONNECTION = (
+        "the server closes the connection if an outcome is unknown, so clients retry the request",
+        "replace the request's replies with one error that clients do not retry",
+    )
+    BLOCKED_PERMIT = (
+        "a blocked command does not run under the lease that is valid when it resumes",
+        "hold no permit while a command is blocked; take one when it resumes, and finish that "
+        "permit before replying",
+    )
+    TTL_FROM_ARRIVAL = (
+        "a heartbeat that has waited in a socket reopens the gate",
+        "give each connection its own heartbeat receiver, or use the nonce that the controller "
+        "has echoed; never take a nonce when the heartbeat arrives",
+    )
+    STALE_HEARTBEAT = (
+        "the server accepts a lease in a lower version than that of an earlier heartbeat",
+        "pass each heartbeat's version to the gate, and keep one gate for all connections",
+    )
+    STALE_TOPOLOGY = (
+        "the server accepts a lease in a lower version than that of its topology",
+        "compare each heartbeat's version with the topology's, and store the topology on disk",
+    )
+    IGNORED_NAME = (
+        "the server has a lease after a heartbeat that names another server",
+        "pass the heartbeat's name to the receiver, and reset the gate before replying NOTPRIMARY",
+    )
+    KEPT_LEASE = (
+        "the server keeps or accepts a lease as a replica",
+        "reset the gate when the server becomes a replica, and deny heartbeats while it is one",
+    )
+    OPEN_AT_START = (
+        "the server accepts writes after a restart, before it has a lease",
+        "open the gate before serving clients, without the option gate.start_open",
+    )
+    WRONG_REPLY = (
+        "the reply to a heartbeat misleads the controller",
+        'follow "Replies" in docs/reference/heartbeats.md',
+    )
+    INTERRUPTED_LEASE = (
+        "the server rejects writes or heartbeats although its heartbeats arrive in time",
+        "let a heartbeat wait for a running command, pass its TTL to the gate unchanged, and keep "
+        "the connection's receiver",
+    )
+
+    def __init__(self, summary: str, remedy: str) -> None:
+        self.summary = summary
+        self.remedy = remedy
+
+
 class HostFailure(Failure):
     """Raised if the host has broken a guarantee. ``mistake`` is the likely cause."""
 
-    def __init__(self, mistake: Mistake, evidence: str) -> None:
+    def __init__(self, mistake: Mistake | HeartbeatMistake, evidence: str) -> None:
         super().__init__(mistake, evidence)
         self.mistake = mistake
         self.evidence = evidence

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 from tenure._runtime.threads import now
 from tenure.host_conformance._adapter import BaseAdapter, Server
-from tenure.host_conformance._failures import HostFailure, Inconclusive, Mistake
+from tenure.host_conformance._failures import HeartbeatMistake, HostFailure, Inconclusive, Mistake
 
 A = TypeVar("A", bound=BaseAdapter)
 
@@ -50,7 +50,7 @@ class Processes(Generic[A]):
         lines = [headline, "steps:", *self._steps, *self._describe_state()]
         return "\n".join([*lines, f"logs and data: {self._directory}"])
 
-    def failure(self, mistake: Mistake, evidence: str) -> HostFailure:
+    def failure(self, mistake: Mistake | HeartbeatMistake, evidence: str) -> HostFailure:
         """Returns the exception for a broken guarantee."""
         return HostFailure(mistake, self._report(f"evidence: {evidence}"))
 
