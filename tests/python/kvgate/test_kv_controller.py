@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
 import subprocess
 import sys
 import threading
@@ -129,6 +130,22 @@ def test_successor_waits_for_a_longer_lease_of_the_previous_controller(
     with Controller(addresses(servers), ttl, node=store, reachable=lambda name: name != "a"):
         wait_until(lambda: primary_of(servers, "bc"), "a successor")
         assert primary_of([a]) is None
+
+
+def test_primary_that_has_lost_its_disk_is_replaced(
+    servers: list[Server], store: tenure.Node
+) -> None:
+    with Controller(addresses(servers), scaled(4.0), node=store) as controller:
+        old = wait_until(lambda: primary_of(servers), "a primary")
+        wait_renewals(old, 1)
+        old.command("SET", "key", "kept")
+        wait_until(lambda: len({server.position() for server in servers}) == 1, "replication")
+        old.kill()
+        shutil.rmtree(old.directory / "data")
+        old.start()
+        new = wait_until(lambda: primary_of(servers), "a primary")
+        assert new.command("GET", "key") == b"kept"
+        assert controller.promotions
 
 
 def test_lost_store_needs_an_operator(servers: list[Server]) -> None:
