@@ -62,8 +62,8 @@ class HeartbeatLoop:
             # The holder has stepped down, or a forced recovery has ended its epoch.
             pass
         self._is_given_up = True
-        epoch, remaining = _recorded(self._granter, self._key)
-        if epoch == self._epoch and remaining > 0:
+        recorded_epoch, remaining = _recorded(self._granter, self._key)
+        if recorded_epoch == self._epoch and remaining > 0:
             self._wait(remaining)
         else:
             self.pause = None
