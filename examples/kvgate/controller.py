@@ -87,7 +87,7 @@ class Controller:
         self._own_node = node is None
         self._deadline = 0.0  # no primary acknowledges a write after this time
         self._recorded_until = 0.0  # the store's record covers heartbeats until this time
-        self._renewed: Topology | None = None  # the latest one whose primary has had a lease
+        self._chosen: Topology | None = None  # set from a promotion until its first lease
         self._reported: set[str] = set()
         self._stop = threading.Event()
         self._threads = [
@@ -170,7 +170,7 @@ class Controller:
             self._report_version(peer, peer.version)
             return
         if self._call(peer, connection, "CLUSTERX", "MYID") != peer.id.encode():
-            if peer is topology.primary and topology == self._renewed:
+            if peer is topology.primary and topology != self._chosen:
                 # It may have lost its disk, and the replicas would copy its empty database.
                 return
             self._call(peer, connection, "CLUSTERX", "SETNODEID", peer.id)
@@ -213,7 +213,7 @@ class Controller:
         try:
             ttl_ms = int(self.ttl * 1000)
             self._call(peer, connection, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, version)
-            self._renewed = topology
+            self._chosen = None
         except redis.ResponseError as error:
             code, _, text = str(error).partition(" ")
             is_alive = code not in ("DENIED", "NOTPRIMARY")
@@ -305,6 +305,7 @@ class Controller:
                 continue
             best = max(fresh, key=lambda peer: peer.position)
             granter.promote(LEASE_KEY, best.name, version + 1)
+            self._chosen = Topology(best, version)
             self.promotions.append((time.monotonic(), best.name, version))
             self._reported.clear()
             return

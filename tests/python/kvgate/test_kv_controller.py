@@ -148,6 +148,21 @@ def test_primary_that_has_lost_its_disk_is_replaced(
         assert controller.promotions
 
 
+def test_restarted_controller_replaces_a_primary_that_has_lost_its_disk(
+    servers: list[Server], store: tenure.Node
+) -> None:
+    with Controller(addresses(servers), scaled(4.0), node=store):
+        old = wait_until(lambda: primary_of(servers), "a primary")
+        wait_renewals(old, 1)
+        old.command("SET", "key", "kept")
+        wait_until(lambda: len({server.position() for server in servers}) == 1, "replication")
+    old.kill()
+    shutil.rmtree(old.directory / "data")
+    old.start()
+    with Controller(addresses(servers), scaled(4.0), node=store):
+        assert wait_until(lambda: primary_of(servers), "a primary").command("GET", "key") == b"kept"
+
+
 def test_lost_store_needs_an_operator(servers: list[Server]) -> None:
     a, b, _ = servers
     for server in (a, b):
