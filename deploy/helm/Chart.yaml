@@ -1,6 +1,6 @@
 apiVersion: v2
 name: tenure
 description: A Tenure cluster, and optionally Redis or Valkey with fenced failover
-version: 0.3.0
-appVersion: 0.3.0
+version: 0.4.0
+appVersion: 0.4.0
 kubeVersion: ">=1.25.0-0"

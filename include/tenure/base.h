@@ -74,10 +74,10 @@
 
 /** Version of these headers. See tenure_version_number(). */
 #define TENURE_VERSION_MAJOR 0
-#define TENURE_VERSION_MINOR 3
+#define TENURE_VERSION_MINOR 4
 #define TENURE_VERSION_PATCH 0
-#define TENURE_VERSION_NUMBER 3000
-#define TENURE_VERSION_STRING "0.3.0"
+#define TENURE_VERSION_NUMBER 4000
+#define TENURE_VERSION_STRING "0.4.0"
 
 /** Makes the compiler warn if the result of a function is ignored. */
 #if defined(__GNUC__)

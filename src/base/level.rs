@@ -21,9 +21,10 @@ const RELEASES: &[&str] = &[
     "0.1.0",
     "0.2.0",
     "0.3.0",
+    "0.4.0",
     // A test-only level, so that unit tests can treat this release as an older one.
     #[cfg(test)]
-    "0.3.0-test",
+    "0.4.0-test",
 ];
 
 /// The feature level that a release supports or that an operation requires.

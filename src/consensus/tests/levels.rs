@@ -126,7 +126,7 @@ async fn older_node_joins_only_after_its_upgrade() {
     let new = rig.add("d");
     rig.boot_with_seeds(new, vec!["a".into()]).await.unwrap();
     let rejected = rig.server(leader).check_level("d", FeatureLevel::FIRST).unwrap_err();
-    assert_names(&rejected, Status::Refused, "upgrade d to 0.3.0-test or later");
+    assert_names(&rejected, Status::Refused, "upgrade d to 0.4.0-test or later");
     sleep(Duration::from_secs(5)).await;
     assert!(!rig.core(new).has_membership() && rig.core(new).check_running().is_ok());
     assert!(status(rig.core(leader)).members.iter().all(|member| member.name != "d"));

@@ -9,7 +9,7 @@ export BUILDAH_ISOLATION=chroot TMPDIR=$TEST_CLUSTER/data
 
 # The images get the names that the guide uses.
 import() {
-  buildah push -q "localhost/$1" "docker-archive:$context/$1.tar:registry.example.com/$1:0.3.0"
+  buildah push -q "localhost/$1" "docker-archive:$context/$1.tar:registry.example.com/$1:0.4.0"
   for node in node{1,2,3}; do
     node.sh run "$node" ctr -n k8s.io images import "$context/$1.tar" >/dev/null
   done

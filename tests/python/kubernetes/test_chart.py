@@ -29,7 +29,7 @@ pytestmark = [
     pytest.mark.skipif("TEST_CLUSTER" not in os.environ, reason="must run inside cluster.sh"),
 ]
 
-INSTALL = "helm install shop deploy/helm --wait --set image=registry.example.com/tenure:0.3.0"
+INSTALL = "helm install shop deploy/helm --wait --set image=registry.example.com/tenure:0.4.0"
 NODES = ["node1", "node2", "node3"]
 ACL_KEYS = {"acl-file", "default.acl"}
 MEMBERS = "shop-member-{0,1,2}"
@@ -419,7 +419,7 @@ def test_conventional_values_apply_to_every_pod_under_a_quota(shop, tmp_path):
         "podSecurityContext.runAsUser": "1234",
         "members.resources.limits.memory": "512Mi",
         "redis.resources.limits.memory": "1Gi",
-        "redis.image": "registry.example.com/tenure-redis:0.3.0",
+        "redis.image": "registry.example.com/tenure-redis:0.4.0",
     }
     options = " ".join(f"--set '{name}={value}'" for name, value in values.items())
     pool.run("""
@@ -447,7 +447,7 @@ def test_conventional_values_apply_to_every_pod_under_a_quota(shop, tmp_path):
 
 def test_second_release_with_valkey_shares_no_credential(shop, tmp_path):
     blog = Release("blog", tmp_path)
-    valkey = "--set redis.image=registry.example.com/tenure-valkey:0.3.0"
+    valkey = "--set redis.image=registry.example.com/tenure-valkey:0.4.0"
     blog.run(f"{INSTALL} {valkey} --set 'certificates.clients.orders={{orders-0,orders-1}}'")
     assert "orders-1.key" in blog.secrets()
     assert {key for key, _ in blog.secrets().items() & shop.secrets().items()} == ACL_KEYS
