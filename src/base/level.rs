@@ -63,8 +63,10 @@ impl FeatureLevel {
     /// simulated machine.
     pub fn supported() -> FeatureLevel {
         #[cfg(test)]
-        if SimulatedRelease::current() == SimulatedRelease::Old {
-            return FeatureLevel::RELEASED;
+        match SimulatedRelease::current() {
+            SimulatedRelease::Old => return FeatureLevel::RELEASED,
+            SimulatedRelease::AtLevel(level) => return level,
+            SimulatedRelease::Unchanged | SimulatedRelease::Gated | SimulatedRelease::Ungated => {}
         }
         FeatureLevel::CURRENT
     }

@@ -419,12 +419,21 @@ impl RequestDispatcher {
 
     /// Sends a request and returns the response. If a query's response exceeds the message size
     /// limit, the query is retried once as a `LongQuery`, whose response is chunked.
+    ///
+    /// A query that the member's release cannot decode fails with [`Status::Unsupported`], and is
+    /// not sent.
     pub async fn send(
         &self,
         connection: &Connection,
         request: &ClientRequest,
         timeout: Duration,
     ) -> Result<ClientResponse> {
+        if let ClientRequest::Query(ClientQuery::Ledger(query) | ClientQuery::LocalLedger(query)) =
+            request
+            && query.feature_level() > connection.remote().hello.level()
+        {
+            return Err(query.feature_level().unsupported_error(&peer_name(connection)));
+        }
         let options = net::CallOptions::new(CALL, timeout);
         let response =
             match (connection.call(options, &wire::encode_request(request)?).await, request) {

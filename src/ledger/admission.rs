@@ -23,6 +23,10 @@ use super::outcome::Outcome;
 use super::rejection::Rejection;
 use super::spec::{REVOKE_REASON_MAX, Spec};
 
+/// The level of the operations that are bounded by a token or a session ID, and of the query that
+/// reads those bounds.
+pub(crate) const BOUNDED_COMMANDS: FeatureLevel = FeatureLevel(4);
+
 /// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
 #[cfg(test)]
 pub(crate) const LATEST_LEVEL_MARKER: &[u8] = b"operation of the latest feature level";
@@ -110,7 +114,10 @@ impl Op {
             | Op::Revoke { .. }
             | Op::TakeOver { .. }
             | Op::HandOver { .. }
-            | Op::EndSessions { .. } => false,
+            | Op::EndSessions { .. }
+            | Op::ForceReleaseUpTo { .. }
+            | Op::RevokeUpTo { .. }
+            | Op::EndSessionsUpTo { .. } => false,
         }
     }
 
@@ -141,6 +148,9 @@ impl Op {
             | Op::TakeOver { .. }
             | Op::HandOver { .. }
             | Op::EndSessions { .. } => FeatureLevel::FIRST,
+            Op::ForceReleaseUpTo { .. } | Op::RevokeUpTo { .. } | Op::EndSessionsUpTo { .. } => {
+                BOUNDED_COMMANDS
+            }
         }
     }
 }
@@ -164,11 +174,14 @@ impl Request {
         match &self.op {
             Op::OpenSession { name, .. }
             | Op::TakeOver { name, .. }
-            | Op::EndSessions { name, .. } => check_node_name("name", name),
+            | Op::EndSessions { name, .. }
+            | Op::EndSessionsUpTo { name, .. } => check_node_name("name", name),
             Op::Acquire { spec: s, .. } => spec(s),
             Op::AcquireAll { keys: k, spec: s, .. } => keys(k).and_then(|()| spec(s)),
             Op::Cancel { keys: k, .. } => keys(k),
-            Op::Revoke { reason, .. } => check_bytes("reason", reason, REVOKE_REASON_MAX),
+            Op::Revoke { reason, .. } | Op::RevokeUpTo { reason, .. } => {
+                check_bytes("reason", reason, REVOKE_REASON_MAX)
+            }
             Op::Annotate { metadata, .. } => check_bytes("metadata", metadata, METADATA_MAX),
             Op::HandOver { to, .. } => check_bytes("to", to, NODE_ID_MAX),
             Op::Component(op) => op.check(),
@@ -184,6 +197,7 @@ impl Request {
             Op::Release { .. }
             | Op::Renew { .. }
             | Op::ForceRelease { .. }
+            | Op::ForceReleaseUpTo { .. }
             | Op::RenewSession
             | Op::CloseSession
             | Op::ReleaseAll

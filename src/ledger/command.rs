@@ -29,7 +29,7 @@ pub struct LogEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Request {
     /// The requesting session. May be 0 for operations that need none: [`Op::OpenSession`],
-    /// [`Op::TakeOver`], [`Op::ForceRelease`], [`Op::Revoke`], [`Op::Tick`] and most of
+    /// [`Op::TakeOver`], [`Op::Tick`], those that end others' grants or sessions, and most of
     /// [`Op::Component`].
     pub session: SessionId,
     /// Increasing per-session sequence number, used to deduplicate retries. A request that repeats
@@ -191,5 +191,35 @@ pub enum Op {
         name: String,
         /// The lowest session ID to end: 0, or the `next` of the previous batch's outcome.
         from: SessionId,
+    },
+    /// Like `ForceRelease` without a token, but spares the grants that are newer than its sender
+    /// knows, however late it arrives. It does not depose a primary whose lock is free.
+    ForceReleaseUpTo {
+        /// The lock.
+        key: Key,
+        /// The highest token to release.
+        max_token: Token,
+        /// The lock-delay to apply, in ms.
+        delay_ms: u32,
+    },
+    /// Like `Revoke` without a token, but spares newer grants.
+    RevokeUpTo {
+        /// The lock.
+        key: Key,
+        /// The highest token to revoke.
+        max_token: Token,
+        /// The reason, as in `Revoke`.
+        reason: String,
+        /// The grace period, as in `Revoke`.
+        force_after_ms: Option<u32>,
+    },
+    /// Like `EndSessions`, but spares newer sessions.
+    EndSessionsUpTo {
+        /// The session name, as in `EndSessions`.
+        name: String,
+        /// The lowest session ID to end, as in `EndSessions`.
+        from: SessionId,
+        /// The highest session ID to end.
+        max_session: SessionId,
     },
 }

@@ -232,7 +232,7 @@ macro_rules! components {
 
         impl ComponentQuery {
             /// Dispatches to [`Component::query_level`].
-            fn feature_level(&self) -> FeatureLevel {
+            pub(super) fn feature_level(&self) -> FeatureLevel {
                 match self {
                     $(ComponentQuery::$name(query) => <$state>::query_level(query),)*
                 }

@@ -75,7 +75,7 @@ impl Ledger {
             Op::Component(op) => self.components.cost(op),
             Op::Client(client) => self.components.cost(&client.op),
             // A batch may be a single session, with the most registrations that one can have.
-            Op::EndSessions { .. } => Duration::from_millis(15),
+            Op::EndSessions { .. } | Op::EndSessionsUpTo { .. } => Duration::from_millis(15),
             Op::Audited(audited) => SIMPLE + self.cost(&request.unwrapped(audited)),
             Op::OpenSession { .. } | Op::Tick => SIMPLE,
             Op::RenewSession => self.renewal_cost(request.session),
@@ -104,10 +104,16 @@ impl Ledger {
                 4 * record_cost(key) + search + self.queue_cost(key)
             }
             Op::ForceRelease { key, token, .. } | Op::Revoke { key, token, .. } => {
-                let holders = if token.is_some() { 1 } else { HOLDERS_MAX };
-                ITEM_COST * holders + record_cost(key) + self.queue_cost(key) + GROUP_CHECK
+                self.revocation_cost(key, if token.is_some() { 1 } else { HOLDERS_MAX })
+            }
+            Op::ForceReleaseUpTo { key, .. } | Op::RevokeUpTo { key, .. } => {
+                self.revocation_cost(key, HOLDERS_MAX)
             }
         }
+    }
+
+    fn revocation_cost(&self, key: &Key, holders: u32) -> Duration {
+        ITEM_COST * holders + record_cost(key) + self.queue_cost(key) + GROUP_CHECK
     }
 
     /// A request that may wait pays for its later grant.

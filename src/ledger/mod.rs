@@ -62,6 +62,7 @@ pub use acl::{
     Resource,
 };
 pub(crate) use acl::{Demand, check_quota_of, missing_serve, quota_of};
+pub(crate) use admission::BOUNDED_COMMANDS;
 #[cfg(test)]
 pub(crate) use admission::LATEST_LEVEL_MARKER;
 pub(crate) use bounds::limit_to_usize;
@@ -103,7 +104,7 @@ pub use summary::LedgerSummary;
 pub(crate) use testing::bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub use view::{
     BusiestLocks, ClientUsage, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView,
-    KeyPattern, LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant, SessionInfo,
-    WaiterView, WatchStart,
+    KeyPattern, LastIssued, LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant,
+    SessionInfo, WaiterView, WatchStart,
 };
 pub use watch_registry::WatchRegistry;

@@ -111,7 +111,7 @@ pub enum Outcome {
     WaitEnded(WaitAbortReason),
     /// The lock was released.
     Released,
-    /// Locks were released by `ReleaseAll` or `ForceRelease`.
+    /// Locks were released by `ReleaseAll`, `ForceRelease` or `ForceReleaseUpTo`.
     ReleasedMany {
         /// Number of grants released.
         count: u64,
@@ -152,7 +152,7 @@ pub enum Outcome {
     NoSuccessor,
     /// The outcome of an operation on a component of the ledger, such as the replication table.
     Component(ComponentOutcome),
-    /// `EndSessions` has ended a batch of sessions.
+    /// `EndSessions` or `EndSessionsUpTo` has ended a batch of sessions.
     SessionsEnded {
         /// Number of sessions ended.
         count: u64,

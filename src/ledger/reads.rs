@@ -1,13 +1,14 @@
 //! Read-only ledger queries, used by every kind of node, including cluster clients.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{Error, Key, Result, SessionId, Status};
+use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status};
 
+use super::admission::BOUNDED_COMMANDS;
 use super::bounds::PAGE_MAX;
 use super::components::{ComponentQuery, ComponentResult};
 use super::view::{
-    BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, OldestHolder, SessionGrant,
-    SessionInfo,
+    BusiestLocks, GrantId, GrantStatus, LastIssued, LedgerCounts, LockView, OldestHolder,
+    SessionGrant, SessionInfo,
 };
 
 /// Maximum number of rows in a page of claims, gate leases or issued leases. With the longest keys,
@@ -61,9 +62,28 @@ pub enum Query {
     Grants(Vec<GrantId>),
     /// A lock's oldest holder. The cost does not depend on the number of holders or waiters.
     Holder(Key),
+    /// The bounds for a command that ends others' grants or sessions. It needs no permission.
+    LastIssued,
 }
 
 impl Query {
+    /// Returns the feature level that a member needs to decode the query. Unlike an operation, a
+    /// query never raises the ledger's level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Query::Lock(_)
+            | Query::Locks { .. }
+            | Query::Sessions { .. }
+            | Query::Counts
+            | Query::Held { .. }
+            | Query::Busiest { .. }
+            | Query::Grants(_)
+            | Query::Holder(_) => FeatureLevel::FIRST,
+            Query::Component(query) => query.feature_level(),
+            Query::LastIssued => BOUNDED_COMMANDS,
+        }
+    }
+
     /// Checks that the query requests at most [`PAGE_MAX`] locks or grants.
     ///
     /// # Errors
@@ -77,6 +97,7 @@ impl Query {
             Query::Lock(_)
             | Query::Holder(_)
             | Query::Sessions { .. }
+            | Query::LastIssued
             | Query::Counts
             | Query::Component(_) => 0,
         };
@@ -109,4 +130,6 @@ pub enum QueryResult {
     Grants(Vec<GrantStatus>),
     /// The holder; `None` if the lock is not held.
     Holder(Option<OldestHolder>),
+    /// The bounds.
+    LastIssued(LastIssued),
 }

@@ -30,7 +30,7 @@ use super::sessions::Sessions;
 use super::spec::Spec;
 use super::view::{
     BusiestLocks, ClientUsage, FirstHolder, GrantId, GrantStatus, HolderChange, KeyPattern,
-    LedgerCounts, LockView, OldestHolder, SessionAuth, SessionInfo, WatchStart,
+    LastIssued, LedgerCounts, LockView, OldestHolder, SessionAuth, SessionInfo, WatchStart,
 };
 use super::watch_registry::WatchRegistry;
 
@@ -275,6 +275,11 @@ impl Ledger {
                 QueryResult::Sessions(sessions, next)
             }
             Query::Counts => QueryResult::Counts(self.counts()),
+            Query::LastIssued => QueryResult::LastIssued(LastIssued {
+                max_token: self.last_token(),
+                max_session: self.sessions.max_id(),
+                level: self.level(),
+            }),
             Query::Held { session, limit } => QueryResult::Held(self.locks.held_by(
                 &self.sessions,
                 *session,

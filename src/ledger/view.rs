@@ -2,7 +2,7 @@
 //! ledger has not removed it yet.
 
 use crate::base::codec::{Decode, Encode};
-use crate::base::{Key, SessionId, Token, tagged};
+use crate::base::{FeatureLevel, Key, SessionId, Token, tagged};
 
 use super::spec::{LockMode, RenewalMode};
 
@@ -154,6 +154,17 @@ pub struct LedgerCounts {
     /// Number of log entries that would have advanced the ledger clock by more than `max_step_ms`,
     /// and were clamped to that limit.
     pub clamped: u64,
+}
+
+/// Separates the grants and sessions that exist from all later ones, whose numbers are higher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LastIssued {
+    /// No grant so far has a higher token.
+    pub max_token: Token,
+    /// No session so far has a higher ID.
+    pub max_session: SessionId,
+    /// The ledger's feature level. An operation of a higher level would raise it.
+    pub level: FeatureLevel,
 }
 
 /// The keys that a watch covers.

@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::Node;
 use super::delivery::check_may_block;
 use super::reports::cluster_status;
-use crate::base::{Error, LedgerLimit, NodeId, Result, SessionId, Status};
+use crate::base::{Error, LedgerLimit, NodeId, Result, Status};
 use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{
     GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOpRejection, GossipOutcome,
 };
 use crate::ledger::queries::{AclText, AclUsage};
-use crate::ledger::{AclOp, AclOutcome, AclTable, ClientUsage, ComponentOutcome, Op, Outcome};
+use crate::ledger::{AclOp, AclOutcome, AclTable, ClientUsage, ComponentOutcome, Outcome};
 use crate::net::{AdminCommand, Connection, Party};
 
 /// Minimum TTL of a join token.
@@ -198,21 +198,14 @@ impl Node {
 
     /// Ends every session with the name `client`, and returns their number. Their locks are lost,
     /// and their registrations are removed. A gate's lease becomes free only when it has expired.
+    /// From feature level 4, sessions that are opened after the call's first request are spared.
     ///
     /// # Errors
     /// [`Status::Forbidden`] if a client lacks `admin`; the common administration errors. Some
     /// sessions may have ended despite an error.
     pub fn end_sessions(&self, client: &str) -> Result<u64> {
         self.cluster_engine()?;
-        let (mut total, mut cursor) = (0, Some(SessionId(0)));
-        while let Some(from) = cursor {
-            let op = Op::EndSessions { name: client.to_owned(), from };
-            match self.0.context.engine.execute_op(SessionId(0), op)? {
-                Outcome::SessionsEnded { count, next } => (total, cursor) = (total + count, next),
-                other => return Err(super::convert::unexpected(other)),
-            }
-        }
-        Ok(total)
+        super::eviction::end_sessions(&self.0.context.engine, client)
     }
 
     /// Changes the gossip encryption keys and returns the ID of the affected key. The cluster keeps

@@ -22,6 +22,7 @@ mod denials;
 mod drain;
 pub(crate) mod event;
 mod eventfd;
+pub(crate) mod eviction;
 #[cfg(feature = "cluster")]
 pub(crate) mod exit_lock;
 #[cfg(feature = "cluster")]

@@ -7,7 +7,8 @@ use super::statement::{AdminStatement, NamedLock};
 use super::table::{MIGRATION_COMMAND, SqlValue};
 use crate::base::escape::escape;
 use crate::base::suggestions::did_you_mean_name;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, SessionId, Status};
+use crate::node::eviction::CurrentHolders;
 use crate::node::{Node, Session};
 use crate::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 use crate::replication::{
@@ -75,17 +76,11 @@ pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result
             decommission_rows(name, &plan)
         }
         AdminStatement::ReleaseLock(lock) => {
-            let holders = holders(node, &lock.key)?;
-            let had_holders = node.session().force_release(&lock.key, Duration::ZERO)?;
-            check_held(node, lock, had_holders || !holders.is_empty())?;
-            holders
+            evict_holders(node, lock, |holders, _| holders.force_release(0))?
         }
-        AdminStatement::RevokeLock(lock) => {
-            let holders = holders(node, &lock.key)?;
-            let notified = node.session().revoke(&lock.key, None, REVOKE_REASON, None)?;
-            check_held(node, lock, notified > 0 || !holders.is_empty())?;
-            holders
-        }
+        AdminStatement::RevokeLock(lock) => evict_holders(node, lock, |holders, by| {
+            Ok(holders.revoke(by, REVOKE_REASON, None)? > 0)
+        })?,
         AdminStatement::PauseSchedule(id) => run_schedule_command(node, id, |orchestrator| {
             orchestrator.pause(Some(id), "PAUSE SCHEDULE", i64::MAX)?;
             Ok((None, "paused"))
@@ -171,12 +166,24 @@ fn decommission_rows(name: &str, plan: &ShardPlan) -> Vec<Row> {
     rows
 }
 
-/// Returns one row per current holder of a lock. Call this before releasing or revoking the lock.
-fn holders(node: &Node, key: &[u8]) -> Result<Vec<Row>> {
-    let holders = node.session().contenders(key)?.holders.into_iter().map(|holder| {
+/// Applies `evict` to the current holders of a lock, and returns a row for each of them. `evict`
+/// also receives the operator's session, and returns whether it has found a holder.
+fn evict_holders(
+    node: &Node,
+    lock: &NamedLock,
+    evict: impl FnOnce(&CurrentHolders<'_>, SessionId) -> Result<bool>,
+) -> Result<Vec<Row>> {
+    let (session, key) = (node.session(), &lock.key);
+    let operator = session.ready()?;
+    // The bound is read before the list, so that no holder is evicted without being listed.
+    let current = CurrentHolders::read(&session.context.engine, key)?;
+    let mut holders = session.contenders(key)?.holders;
+    holders.retain(|holder| current.includes(holder.token));
+    check_held(node, lock, evict(&current, operator)? || !holders.is_empty())?;
+    let rows = holders.into_iter().map(|holder| {
         vec![SqlValue::bytes(key), SqlValue::integer(holder.token.0), SqlValue::text(holder.node)]
     });
-    Ok(holders.collect())
+    Ok(rows.collect())
 }
 
 /// Fails if the lock had no holders, unless the statement has `IF EXISTS`. Without this check, a

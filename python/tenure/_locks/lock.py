@@ -235,7 +235,7 @@ class Locks(GrantOwner):
         return count
 
     def force_release(self, key: Key, delay: Duration = 0.0) -> bool:
-        """Forcibly releases the lock, whoever holds it. Intended for operators.
+        """Forcibly releases the lock, whoever holds it now. Intended for operators.
 
         The lock then stays unavailable for ``delay``. Returns ``False`` if it was not held. The
         former holder is notified through ``lost`` but may be in the middle of a write, so use

@@ -25,6 +25,8 @@ pub(crate) enum SimulatedRelease {
     Unchanged,
     /// Lacks the test-only level.
     Old,
+    /// Announces and accepts only this level, as the release that introduced it did.
+    AtLevel(FeatureLevel),
     /// Applies the new rule from the test-only level on.
     Gated,
     /// Applies the new rule at every level, which is a bug.
@@ -44,7 +46,9 @@ impl SimulatedRelease {
     /// Returns whether the new rule applies to a ledger at this level.
     pub fn has_new_rule(self, level: FeatureLevel) -> bool {
         match self {
-            SimulatedRelease::Unchanged | SimulatedRelease::Old => false,
+            SimulatedRelease::Unchanged | SimulatedRelease::Old | SimulatedRelease::AtLevel(_) => {
+                false
+            }
             SimulatedRelease::Gated => level >= FeatureLevel::CURRENT,
             SimulatedRelease::Ungated => true,
         }

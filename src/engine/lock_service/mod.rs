@@ -439,7 +439,7 @@ impl LedgerReader for LockServiceEngine {
             Query::Counts => Ok(QueryResult::Counts(self.core.locks()?.counts())),
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
-            Query::Component(_) => Err(Error::new(
+            Query::Component(_) | Query::LastIssued => Err(Error::new(
                 Status::Unsupported,
                 "cannot query the ledger: this node uses an external lock service, which stores \
                  only locks",

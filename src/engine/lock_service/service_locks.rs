@@ -267,7 +267,9 @@ impl ServiceLocks {
         match &request.op {
             Op::OpenSession { name, ttl_ms, .. } => self.open(name, *ttl_ms, done, effects),
             Op::Tick => effects.complete(done, Outcome::Ticked),
-            Op::ForceRelease { .. } => effects.fail(done, unsupported("force_release")),
+            Op::ForceRelease { .. } | Op::ForceReleaseUpTo { .. } => {
+                effects.fail(done, unsupported("force_release"))
+            }
             Op::Component(ComponentOp::Schedules(_)) => {
                 effects.fail(done, unsupported("orchestrator"))
             }
@@ -276,10 +278,14 @@ impl ServiceLocks {
             }
             Op::Component(ComponentOp::Claims(_)) => effects.fail(done, unsupported("once")),
             Op::Component(ComponentOp::Acl(_)) => effects.fail(done, unsupported("set_acl")),
-            Op::Component(_) | Op::Client(_) | Op::Audited(_) | Op::EndSessions { .. } => {
+            Op::Component(_)
+            | Op::Client(_)
+            | Op::Audited(_)
+            | Op::EndSessions { .. }
+            | Op::EndSessionsUpTo { .. } => {
                 effects.fail(done, unsupported("cluster administration"))
             }
-            Op::Revoke { .. } => effects.fail(done, unsupported("revoke")),
+            Op::Revoke { .. } | Op::RevokeUpTo { .. } => effects.fail(done, unsupported("revoke")),
             Op::Annotate { .. } => effects.fail(done, unsupported("annotate")),
             Op::HandOver { .. } => effects.fail(done, unsupported("resign_to")),
             Op::TakeOver { .. } => effects.fail(done, unsupported("take_over")),

@@ -98,13 +98,16 @@ impl AclTable {
                 | IssuedLeaseOp::Extend { lease_key, .. }
                 | IssuedLeaseOp::Acknowledge { lease_key, .. },
             )) => require_lock(lease_key),
-            Op::ForceRelease { key, .. } | Op::Revoke { key, .. } => {
+            Op::ForceRelease { key, .. }
+            | Op::Revoke { key, .. }
+            | Op::ForceReleaseUpTo { key, .. }
+            | Op::RevokeUpTo { key, .. } => {
                 self.require(client, Permission::Revoke, key.as_bytes())
             }
             Op::Component(ComponentOp::Schedules(op)) => self.check_orchestrator_op(sender, op),
-            Op::Component(ComponentOp::Acl(_)) | Op::EndSessions { .. } => {
-                self.require(client, Permission::Admin, ALL)
-            }
+            Op::Component(ComponentOp::Acl(_))
+            | Op::EndSessions { .. }
+            | Op::EndSessionsUpTo { .. } => self.require(client, Permission::Admin, ALL),
             Op::Component(ComponentOp::Replication(op)) => self.check_route_op(sender, op),
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => require_lock(job),
             Op::Component(ComponentOp::Gossip(op)) => match op {
@@ -298,6 +301,7 @@ impl AclTable {
             Query::Locks { .. }
             | Query::Sessions { .. }
             | Query::Counts
+            | Query::LastIssued
             | Query::Held { .. }
             | Query::Component(
                 ComponentQuery::IssuedLeases(_)

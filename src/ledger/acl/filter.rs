@@ -87,6 +87,7 @@ impl Ledger {
             | Query::Holder(_)
             | Query::Sessions { .. }
             | Query::Counts
+            | Query::LastIssued
             | Query::Held { .. }
             | Query::Component(_)
             | Query::Busiest { .. }
@@ -133,8 +134,9 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
         )
         // Filtered by `query_as`.
         | QueryResult::Component(ComponentResult::Replication(_))
-        // Contains no names.
-        | QueryResult::Counts(_) => {}
+        // These contain no names.
+        | QueryResult::Counts(_)
+        | QueryResult::LastIssued(_) => {}
     }
 }
 

@@ -18,9 +18,9 @@ const BATCH_COST: Duration = Duration::from_millis(8);
 const SESSION_COST: Duration = Duration::from_micros(4);
 
 impl Executor<'_> {
-    pub(super) fn end_sessions(&mut self, name: &str, from: SessionId) -> Outcome {
+    pub(super) fn end_sessions(&mut self, name: &str, from: SessionId, max: SessionId) -> Outcome {
         let (mut count, mut spent) = (0, Duration::ZERO);
-        let mut next = self.cx.sessions.names.first_session(name, from);
+        let mut next = self.cx.sessions.names.first_session(name, from, max);
         while let Some(session) = next {
             let cost = SESSION_COST + self.cx.components.session_cost(session);
             if !spent.is_zero() && spent + cost > self.cx.common.params.scale(BATCH_COST) {
@@ -31,7 +31,7 @@ impl Executor<'_> {
                 self.cx.remove_session_from_components(session);
                 count += 1;
             }
-            next = self.cx.sessions.names.first_session(name, SessionId(session.0 + 1));
+            next = self.cx.sessions.names.first_session(name, SessionId(session.0 + 1), max);
         }
         if count > 0 {
             self.cx.common.register_deadline(0);

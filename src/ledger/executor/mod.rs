@@ -10,7 +10,7 @@ use crate::base::{KeyRef, SessionId, Token};
 
 use super::command::{Op, Request};
 use super::context::OpContext;
-use super::locks::{LockTable, OUTCOME_CACHED, Requester};
+use super::locks::{HolderSelection, LockTable, OUTCOME_CACHED, Requester};
 use super::outcome::Outcome;
 use super::rejection::Rejection;
 use super::sessions::OutcomeLookup;
@@ -128,17 +128,26 @@ impl Executor<'_> {
             }
             Op::HandOver { key, token, to } => locks.hand_over(cx, key, session, *token, to),
             Op::ForceRelease { key, token, delay_ms } => {
-                locks.force_release(cx, key, *token, *delay_ms)
+                locks.force_release(cx, key, HolderSelection::from(*token), *delay_ms)
+            }
+            Op::ForceReleaseUpTo { key, max_token, delay_ms } => {
+                locks.force_release(cx, key, HolderSelection::UpTo(*max_token), Some(*delay_ms))
             }
             Op::Revoke { key, token, reason, force_after_ms } => {
-                let by = cx.sessions.find_alive(session, cx.now);
-                let by = by.map_or_else(String::new, |session| session.details.name.clone());
-                locks.revoke(cx, key, *token, &by, reason, *force_after_ms)
+                let selection = HolderSelection::from(*token);
+                locks.revoke(cx, key, selection, session, reason, *force_after_ms)
+            }
+            Op::RevokeUpTo { key, max_token, reason, force_after_ms } => {
+                let selection = HolderSelection::UpTo(*max_token);
+                locks.revoke(cx, key, selection, session, reason, *force_after_ms)
             }
             Op::OpenSession { secret, name, ttl_ms } => self.open_session(*secret, name, *ttl_ms),
             Op::RenewSession => self.renew_session(session),
             Op::CloseSession => self.close_session(session),
-            Op::EndSessions { name, from } => self.end_sessions(name, *from),
+            Op::EndSessions { name, from } => self.end_sessions(name, *from, SessionId(u64::MAX)),
+            Op::EndSessionsUpTo { name, from, max_session } => {
+                self.end_sessions(name, *from, *max_session)
+            }
             Op::TakeOver { old_secret, secret, name, ttl_ms, keep_locks, predecessor_exited } => {
                 self.take_over(
                     *old_secret,
@@ -167,7 +176,10 @@ fn needs_session(request: &Request) -> bool {
         | Op::TakeOver { .. }
         | Op::EndSessions { .. }
         | Op::ForceRelease { .. }
-        | Op::Revoke { .. } => false,
+        | Op::Revoke { .. }
+        | Op::EndSessionsUpTo { .. }
+        | Op::ForceReleaseUpTo { .. }
+        | Op::RevokeUpTo { .. } => false,
         Op::Component(_) | Op::Client(_) => request.seq != 0,
         Op::RenewSession
         | Op::CloseSession

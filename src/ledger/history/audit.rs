@@ -58,6 +58,9 @@ enum AdministrativeOp {
     Component(ComponentOp),
     Client(Box<ClientOp>),
     EndSessions { name: String, from: SessionId },
+    ForceReleaseUpTo { key: Key, max_token: Token, delay_ms: u32 },
+    RevokeUpTo { key: Key, max_token: Token, reason: String, force_after_ms: Option<u32> },
+    EndSessionsUpTo { name: String, from: SessionId, max_session: SessionId },
 }
 
 /// An administrative operation and its sender.
@@ -79,6 +82,15 @@ impl AuditedOp {
             AdministrativeOp::Component(op) => Op::Component(op),
             AdministrativeOp::Client(op) => Op::Client(op),
             AdministrativeOp::EndSessions { name, from } => Op::EndSessions { name, from },
+            AdministrativeOp::ForceReleaseUpTo { key, max_token, delay_ms } => {
+                Op::ForceReleaseUpTo { key, max_token, delay_ms }
+            }
+            AdministrativeOp::RevokeUpTo { key, max_token, reason, force_after_ms } => {
+                Op::RevokeUpTo { key, max_token, reason, force_after_ms }
+            }
+            AdministrativeOp::EndSessionsUpTo { name, from, max_session } => {
+                Op::EndSessionsUpTo { name, from, max_session }
+            }
         }
     }
 
@@ -112,6 +124,15 @@ impl Request {
             Op::Component(op) => AdministrativeOp::Component(op),
             Op::Client(op) => AdministrativeOp::Client(op),
             Op::EndSessions { name, from } => AdministrativeOp::EndSessions { name, from },
+            Op::ForceReleaseUpTo { key, max_token, delay_ms } => {
+                AdministrativeOp::ForceReleaseUpTo { key, max_token, delay_ms }
+            }
+            Op::RevokeUpTo { key, max_token, reason, force_after_ms } => {
+                AdministrativeOp::RevokeUpTo { key, max_token, reason, force_after_ms }
+            }
+            Op::EndSessionsUpTo { name, from, max_session } => {
+                AdministrativeOp::EndSessionsUpTo { name, from, max_session }
+            }
             _ => return None,
         };
         Some(Request { op: Op::Audited(Box::new(AuditedOp { source: source(), op })), ..*self })

@@ -27,13 +27,15 @@ pub(super) fn command_event(op: &Op) -> Option<HistoryEvent> {
         Op::ForceRelease { key, token: Some(token), .. } => {
             Some(event(Some(key.clone()), format!("locks preempt {key} (token {})", token.0)))
         }
-        Op::ForceRelease { key, token: None, .. } => {
+        Op::ForceRelease { key, token: None, .. } | Op::ForceReleaseUpTo { key, .. } => {
             Some(event(Some(key.clone()), format!("locks release {key}")))
         }
-        Op::Revoke { key, reason, .. } => {
+        Op::Revoke { key, reason, .. } | Op::RevokeUpTo { key, reason, .. } => {
             Some(event(Some(key.clone()), format!("locks revoke {key}{}", remark(reason))))
         }
-        Op::EndSessions { name, .. } => Some(event(None, format!("acl end-sessions {name}"))),
+        Op::EndSessions { name, .. } | Op::EndSessionsUpTo { name, .. } => {
+            Some(event(None, format!("acl end-sessions {name}")))
+        }
         Op::Component(op) => component_event(op),
         Op::Client(client) => component_event(&client.op),
         Op::Audited(_)

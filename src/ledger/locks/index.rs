@@ -4,12 +4,27 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{Key, SessionId};
+use crate::base::{Key, SessionId, Token};
 
 use super::super::key_range::KeyRange;
 use super::super::sessions::Slot;
 use super::slab::{LockRecord, NONE};
 use super::table::LockTable;
+
+/// The holders of a lock to which an operation applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HolderSelection {
+    All,
+    Only(Token),
+    /// Those whose token is at most this one.
+    UpTo(Token),
+}
+
+impl From<Option<Token>> for HolderSelection {
+    fn from(token: Option<Token>) -> HolderSelection {
+        token.map_or(HolderSelection::All, HolderSelection::Only)
+    }
+}
 
 /// The number of keys at which they get an ordered index. Sorting fewer for a query costs no more
 /// than a full page does, while the index would double the cost of a lock.
@@ -142,11 +157,14 @@ impl LockTable {
             .or_else(|| first_in(&self.index.waiters))
     }
 
-    /// Returns the grant on `entry` with this token, or all grants on `entry` if `token` is `None`.
-    pub(super) fn select_holders(&self, entry: u32, token: Option<u64>) -> Vec<u32> {
-        match token {
-            Some(token) => self.find_holder(entry, token).into_iter().collect(),
-            None => self.holders(entry).collect(),
+    /// Returns the selected grants on `entry`.
+    pub(super) fn select_holders(&self, entry: u32, selection: HolderSelection) -> Vec<u32> {
+        match selection {
+            HolderSelection::All => self.holders(entry).collect(),
+            HolderSelection::Only(token) => self.find_holder(entry, token.0).into_iter().collect(),
+            HolderSelection::UpTo(max) => {
+                self.holders(entry).filter(|&record| self.records[record].id <= max.0).collect()
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::super::sessions::Slot;
 use super::super::spec::{LockMode, REVOKE_REASON_MAX, Spec, WaitLimit};
 use super::hooks::{Eligibility, Hooks, LockChange, LockEffect};
+use super::index::HolderSelection;
 use super::slab::{AMOUNT_MAX, GROUP, GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
 use super::table::{LockTable, Requester};
 use super::timer::ExpiryTarget;
@@ -227,20 +228,21 @@ impl LockTable {
         &mut self,
         cx: &mut OpContext<'_>,
         key: &Key,
-        token: Option<Token>,
+        selection: HolderSelection,
         delay: Option<u32>,
     ) -> Outcome {
         if delay.is_some_and(|d| d > cx.common.params.max_ttl_ms) {
             return reject(Rejection::Invalid(InvalidField::LockDelay));
         }
         // The primary of a replica group keeps its role while its lock is free.
-        let has_deposed =
-            token.is_none() && key.is_reserved() && cx.report_lock_change(key, LockChange::Revoked);
+        let has_deposed = selection == HolderSelection::All
+            && key.is_reserved()
+            && cx.report_lock_change(key, LockChange::Revoked);
         let Some(entry) = self.find(key.borrowed()) else {
             return Outcome::ReleasedMany { count: has_deposed.into() };
         };
         self.expire_holders(cx, entry);
-        let holders = self.select_holders(entry, token.map(|token| token.0));
+        let holders = self.select_holders(entry, selection);
         for &record in &holders {
             self.force_revoke(cx, record, TerminationReason::Forced, delay);
         }
@@ -248,16 +250,18 @@ impl LockTable {
         Outcome::ReleasedMany { count: holders.len().max(has_deposed.into()) as _ }
     }
 
-    /// Requests that the holders release the key. `by` is the requesting session's name.
+    /// Requests that the holders release the key. They learn the name of the session `by`.
     pub(crate) fn revoke(
         &mut self,
         cx: &mut OpContext<'_>,
         key: &Key,
-        token: Option<Token>,
-        by: &str,
+        selection: HolderSelection,
+        by: SessionId,
         reason: &str,
         force_after: Option<u32>,
     ) -> Outcome {
+        let by = cx.sessions.find_alive(by, cx.now);
+        let by = by.map_or_else(String::new, |session| session.details.name.clone());
         if reason.len() > REVOKE_REASON_MAX {
             return reject(Rejection::Invalid(InvalidField::Reason));
         }
@@ -266,7 +270,7 @@ impl LockTable {
         }
         let Some(entry) = self.find(key.borrowed()) else { return Outcome::Revoking { count: 0 } };
         self.expire_holders(cx, entry);
-        let holders = self.select_holders(entry, token.map(|token| token.0));
+        let holders = self.select_holders(entry, selection);
         for &record in &holders {
             let r = &mut self.records[record];
             if r.awaits_confirmation() {
@@ -287,7 +291,7 @@ impl LockTable {
                 session: cx.sessions[r.owner].id,
                 key: key.clone(),
                 token: Token(r.id),
-                by: by.to_owned(),
+                by: by.clone(),
                 reason: reason.to_owned(),
                 force_after_ms,
             });
@@ -410,7 +414,7 @@ impl LockTable {
             effect;
         let Some(entry) = self.find(key.borrowed()) else { return };
         self.expire_holders(cx, entry);
-        for record in self.select_holders(entry, None) {
+        for record in self.select_holders(entry, HolderSelection::All) {
             match *effect {
                 LockEffect::Revoke(_) => {
                     self.force_revoke(cx, record, TerminationReason::Revoked, None);

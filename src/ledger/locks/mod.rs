@@ -38,6 +38,7 @@ mod watch;
 
 pub(super) use charges::{LOCK_BYTES, request_bytes};
 pub(super) use hooks::{Eligibility, Hooks, LockChange, LockEffect, LockHolder};
+pub(super) use index::HolderSelection;
 pub(super) use short_grants::EXPIRIES_PER_RENEWAL;
 pub(super) use slab::OUTCOME_CACHED;
 pub(super) use snapshot::{DelayImage, KeyGroupImage, LockRecordImage};

@@ -248,6 +248,11 @@ impl Sessions {
         ids
     }
 
+    /// Returns an ID that no session so far exceeds, and that every later session does.
+    pub(super) fn max_id(&self) -> SessionId {
+        SessionId(self.serial << SLOT_BITS | SLOT_MASK)
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.count
     }

@@ -78,9 +78,15 @@ impl SessionNames {
         self.remove_if_unused(at);
     }
 
-    /// Returns the first session with this name whose ID is at least `from`.
-    pub(crate) fn first_session(&self, name: &str, from: SessionId) -> Option<SessionId> {
-        self.by_name.get(name.as_bytes())?.1.range(from..).next().copied()
+    /// Returns the first session with this name whose ID is at least `from` and at most `max`.
+    pub(crate) fn first_session(
+        &self,
+        name: &str,
+        from: SessionId,
+        max: SessionId,
+    ) -> Option<SessionId> {
+        // A range with both ends would panic if `from` exceeded `max`.
+        self.by_name.get(name.as_bytes())?.1.range(from..).next().copied().filter(|id| *id <= max)
     }
 
     /// Returns the index of a name; `None` if it is not in use.

@@ -311,6 +311,21 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| Op::EndSessions { name: text(n), from: SessionId(0) },
     },
     BoundedField {
+        name: "reason",
+        max: REVOKE_REASON_MAX,
+        op: |n| Op::RevokeUpTo {
+            key: key(0),
+            max_token: LOCK,
+            reason: text(n),
+            force_after_ms: None,
+        },
+    },
+    BoundedField {
+        name: "name",
+        max: NODE_ID_MAX,
+        op: |n| Op::EndSessionsUpTo { name: text(n), from: SessionId(0), max_session: SESSION },
+    },
+    BoundedField {
         name: "to",
         max: NODE_ID_MAX,
         op: |n| Op::HandOver { key: key(0), token: LOCK, to: text(n) },

@@ -215,6 +215,15 @@ pub(crate) fn operations() -> Vec<Sample<Op>> {
                 key: key("own"), token: f.hold("own", LockMode::Exclusive), to: text(),
             };
         Op::EndSessions { .. } => Op::EndSessions { name: "absent".into(), from: SessionId(0) };
+        Op::ForceReleaseUpTo { .. } => Op::ForceReleaseUpTo {
+            key: key("forced"), max_token: f.hold("forced", SHARED), delay_ms: 0,
+        };
+        Op::RevokeUpTo { .. } => Op::RevokeUpTo {
+            key: key("revoked"), max_token: f.hold("revoked", SHARED), reason: text(),
+            force_after_ms: Some(1_000),
+        };
+        Op::EndSessionsUpTo { .. } =>
+            Op::EndSessionsUpTo { name: "absent".into(), from: SessionId(0), max_session: SESSION };
         Op::Tick => Op::Tick;
 
         Component(C::IssuedLeases(IssuedLeaseOp::Promote { .. })) => f.promote("new");
@@ -341,6 +350,7 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
             Query::Locks { prefix: b"missing".into(), after: None, limit: 10 };
         Query::Sessions { .. } => Query::Sessions { start: 0 };
         Query::Counts => Query::Counts;
+        Query::LastIssued => Query::LastIssued;
         Query::Held { .. } => Query::Held { session: SESSION, limit: 10 };
         Query::Grants(_) => Query::Grants(vec![
             GrantId { session: SESSION, key: key("shared"), token: f.shared() },

@@ -43,7 +43,8 @@ macro_rules! kinds {
 
 kinds! {
     Op: OpenSession RenewSession CloseSession Acquire AcquireAll Cancel Release ReleaseAll Renew
-        ForceRelease Tick Revoke Annotate TakeOver HandOver Component Client Audited EndSessions;
+        ForceRelease Tick Revoke Annotate TakeOver HandOver Component Client Audited EndSessions
+        ForceReleaseUpTo RevokeUpTo EndSessionsUpTo;
     ComponentOp: IssuedLeases Schedules Acl Replication Claims History Gates Catalog Gossip;
     IssuedLeaseOp: Promote Extend Acknowledge;
     OrchOp: Define Remove Join Leave Claim Skip Trigger Assign Renew FinishTask Checkpoint Finish

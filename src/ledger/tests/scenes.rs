@@ -36,6 +36,7 @@ pub(crate) const OTHERS: &[Scene] = &[
     ("every-row", every_row),
     ("early-tick", early_tick),
     ("group-commands", group_commands),
+    ("bounded-commands", bounded_commands),
 ];
 
 const ACL: &str = "ops * admin\napp * schedule";
@@ -350,6 +351,27 @@ fn ended_sessions() {
         let Outcome::SessionsEnded { next: rest, .. } = outcome else { panic!("{outcome:?}") };
         next = rest;
         stage.finish_backlog();
+    }
+}
+
+/// Each bounded operation meets a grant or a session on either side of its bound.
+fn bounded_commands() {
+    let mut stage = Stage::new();
+    let [seen, later] = stage.open("app", 2, HOUR_MS)[..] else { unreachable!() };
+    let shared = spec(LockMode::Shared);
+    let [_, max_token] = ["forced", "revoked"].map(|name| stage.hold(seen, name, &shared));
+    for name in ["forced", "revoked"] {
+        stage.hold(later, name, &shared);
+    }
+    let (reason, force_after_ms) = ("maintenance".into(), Some(100));
+    for op in [
+        Op::ForceReleaseUpTo { key: key("forced"), max_token, delay_ms: 60_000 },
+        Op::RevokeUpTo { key: key("revoked"), max_token, reason, force_after_ms },
+        Op::EndSessionsUpTo { name: "app".into(), from: NO_SESSION, max_session: seen },
+    ] {
+        let request = Request { session: NO_SESSION, seq: 0, op };
+        stage.requests(vec![request.audited(|| CommandSource::local("ops")).unwrap()]);
+        stage.advance(1_000);
     }
 }
 

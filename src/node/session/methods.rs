@@ -48,6 +48,10 @@ impl Session {
             }
             Some(t) => Some(t.as_millis() as u32),
         };
+        if token.is_none() {
+            let holders = crate::node::eviction::CurrentHolders::read(&self.context.engine, key)?;
+            return holders.revoke(session, reason, force_after_ms);
+        }
         let op =
             Op::Revoke { key: Key::new(key)?, token, reason: reason.to_owned(), force_after_ms };
         match self.context.engine.execute_op(session, op)? {

@@ -376,11 +376,7 @@ impl Session {
         self.ready()?;
         let delay_ms =
             u32::try_from(delay.as_millis()).map_err(|_| Error::invalid("delay", "too long"))?;
-        let op = Op::ForceRelease { key: Key::new(key)?, token: None, delay_ms: Some(delay_ms) };
-        match self.context.engine.execute_op(SessionId(0), op)? {
-            Outcome::ReleasedMany { count } => Ok(count > 0),
-            other => Err(unexpected(other)),
-        }
+        super::eviction::CurrentHolders::read(&self.context.engine, key)?.force_release(delay_ms)
     }
 
     /// Returns the lock's holder, or the holder with the lowest token if there are several.

@@ -88,12 +88,7 @@ impl Call {
 impl RemoteLedger {
     fn send_copy(&self, request: Request, call: Arc<Call>) {
         let (network, ledger) = (self.network.clone(), self.ledger.clone());
-        let forced = self.forced.clone();
         self.network.send(move || {
-            if let Op::ForceRelease { key, .. } = &request.op {
-                let holders = ledger.lock(key).unwrap().into_iter().flat_map(|lock| lock.holders);
-                lock(&forced).entry(key.clone()).or_default().extend(holders.map(|h| h.token));
-            }
             let (has_result, caller) = (Arc::new(AtomicBool::new(false)), call.clone());
             let flag = has_result.clone();
             let respond = move |result| {
@@ -128,6 +123,11 @@ impl Backend for RemoteLedger {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
+        // Only those who hold the lock now may lose it, however late the request arrives.
+        if let Op::ForceRelease { key, .. } | Op::ForceReleaseUpTo { key, .. } = &request.op {
+            let holders = self.ledger.lock(key).unwrap().into_iter().flat_map(|lock| lock.holders);
+            lock(&self.forced).entry(key.clone()).or_default().extend(holders.map(|h| h.token));
+        }
         // A client numbers what it could not otherwise repeat.
         let mut request = request.clone();
         if request.session.0 != 0 && !request.is_idempotent() {

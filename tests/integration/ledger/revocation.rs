@@ -71,6 +71,17 @@ fn end_sessions(name: &str, from: SessionId) -> Op {
     Op::EndSessions { name: name.into(), from }
 }
 
+/// Returns the bounded forms of the three commands above, with bounds that spare nobody.
+fn bounded_commands() -> [Op; 3] {
+    let (max_token, max_session) = (Token(u64::MAX), SessionId(u64::MAX));
+    let (reason, force_after_ms) = (String::new(), Some(500));
+    [
+        Op::ForceReleaseUpTo { key: key(LEASE), max_token, delay_ms: 0 },
+        Op::RevokeUpTo { key: key(LEASE), max_token, reason, force_after_ms },
+        Op::EndSessionsUpTo { name: "s1".into(), from: SessionId(0), max_session },
+    ]
+}
+
 fn take_over(keep: bool, predecessor_exited: bool) -> Op {
     let name = "successor".to_owned();
     Op::TakeOver {
@@ -86,7 +97,8 @@ fn take_over(keep: bool, predecessor_exited: bool) -> Op {
 #[test]
 fn partitioned_primary_keeps_its_lease_until_it_expires() {
     let end = end_sessions("s1", SessionId(0));
-    for op in [force_release(), revoke(), take_over(true, false), take_over(false, false), end] {
+    let ops = [force_release(), revoke(), take_over(true, false), take_over(false, false), end];
+    for op in ops.into_iter().chain(bounded_commands()) {
         let mut pair = Pair::new();
         pair.harness.request(SessionId(0), op.clone());
         let (elapsed, _) = pair.wait_for_failover(false);

@@ -88,6 +88,20 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
         assert counts["added"] >= 20
 
 
+def test_new_client_evicts_holders_without_preventing_a_rollback(tmp_path: Path) -> None:
+    with (
+        MixedVersionCluster(tmp_path, session_ttl=scaled(60.0)) as cluster,
+        connected(cluster) as client,
+    ):
+        for step, (package, i) in enumerate(itertools.product((NEW, OLD), range(len(cluster)))):
+            key = f"k{step}"
+            grant = client.acquire(key, ttl=scaled(60.0), timeout=LIMIT)
+            assert client.revoke(key) == 1
+            assert client.force_release(key)
+            assert grant.lost.wait(LIMIT)
+            cluster.replace(i, package)
+
+
 def administer(operator: Member, observer: Member, replace_after_ms: int) -> None:
     """Alters the group and switches it over with one build, and reads the result with both."""
 

@@ -79,6 +79,23 @@ def test_every_feature_finds_what_it_has_stored(archive, tmp_path):
                     last = grant.token
 
 
+@pytest.mark.parametrize("name", MEMBERS)
+def test_only_the_operator_finishes_the_upgrade_that_forced_releases_need(name, tmp_path):
+    unpack(FIXTURES / f"0.3/{name}.tar.xz", tmp_path)
+    with contextlib.ExitStack() as stack:
+        (node, *_), _ = open_nodes(stack, tmp_path, MEMBERS[name])
+
+        def level_after_evicting(half):
+            assert node.revoke(f"kept/{half}/shared") == 1
+            assert node.force_release(f"kept/{half}/exclusive")
+            assert node.holder(f"kept/{half}/exclusive") is None
+            return node.status()["ledger_level"][0]
+
+        assert level_after_evicting("first") == 3
+        wait_until(lambda: node.admin.finish_upgrade() is None, "every member is connected")
+        assert level_after_evicting("second") == node.status()["level"]
+
+
 def contents(path):
     return {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
 

@@ -153,12 +153,29 @@ fn protected() -> Vec<(Permission, Op)> {
         (Permission::Revoke, Op::ForceRelease { key: key.clone(), token: None, delay_ms: None }),
         (
             Permission::Revoke,
+            Op::ForceReleaseUpTo { key: key.clone(), max_token: Token(1), delay_ms: 0 },
+        ),
+        (
+            Permission::Revoke,
+            Op::RevokeUpTo {
+                key: key.clone(),
+                max_token: Token(1),
+                reason: String::new(),
+                force_after_ms: None,
+            },
+        ),
+        (
+            Permission::Revoke,
             Op::Revoke { key, token: None, reason: String::new(), force_after_ms: None },
         ),
         orch(OrchOp::Remove { schedule: "x".into(), expected: None }),
         orch(OrchOp::Unpause { schedule: Some("x".into()) }),
         (Permission::Admin, Op::Component(ComponentOp::Acl(AclOp::Set(String::new())))),
         (Permission::Admin, Op::EndSessions { name: "x".into(), from: Default::default() }),
+        (
+            Permission::Admin,
+            Op::EndSessionsUpTo { name: "x".into(), from: SessionId(0), max_session: SessionId(1) },
+        ),
         (Permission::Ddl, rename("x", "x1")),
     ]
 }

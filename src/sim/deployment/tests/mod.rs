@@ -3,6 +3,7 @@
 
 mod advice;
 mod closing;
+mod evictions;
 mod exits;
 mod fleet;
 mod hangs;

@@ -303,6 +303,9 @@ impl Model {
             | Op::ForceRelease { .. }
             | Op::Revoke { .. }
             | Op::EndSessions { .. }
+            | Op::ForceReleaseUpTo { .. }
+            | Op::RevokeUpTo { .. }
+            | Op::EndSessionsUpTo { .. }
             | Op::Tick => {
                 unreachable!()
             }
