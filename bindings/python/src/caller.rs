@@ -5,12 +5,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::PyDict;
 
-use crate::errors::imported;
+use crate::globals::globals;
 
 /// Returns a new owner ID, which is never 0.
 #[pyfunction]
@@ -28,8 +25,9 @@ pub fn current_owner(py: Python<'_>) -> PyResult<u64> {
     if !greenlets(py)? {
         return Ok(THREAD.with(|id| *id));
     }
-    let greenlet = py.import("greenlet")?.call_method0("getcurrent")?;
-    let name = intern!(py, "tenure_owner");
+    let greenlet = globals().modules.bind(py).as_any().get_item(&globals().names.greenlet)?;
+    let greenlet = greenlet.call_method0("getcurrent")?;
+    let name = "tenure_owner";
     if !greenlet.hasattr(name)? {
         greenlet.setattr(name, next_owner())?;
     }
@@ -39,15 +37,13 @@ pub fn current_owner(py: Python<'_>) -> PyResult<u64> {
 /// Returns whether gevent or eventlet is active. A native wait then blocks all greenlets.
 #[pyfunction]
 pub fn greenlets(py: Python<'_>) -> PyResult<bool> {
-    static MODULES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let modules = imported(py, &MODULES, "sys", "modules")?.cast::<PyDict>()?;
-    if !modules.contains(intern!(py, "greenlet"))? {
+    let modules = globals().modules.bind(py);
+    if !modules.contains(&globals().names.greenlet)? {
         return Ok(false);
     }
-    for (module, is_patched) in [
-        (intern!(py, "gevent.monkey"), intern!(py, "is_module_patched")),
-        (intern!(py, "eventlet.patcher"), intern!(py, "is_monkey_patched")),
-    ] {
+    for (module, is_patched) in
+        [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")]
+    {
         if let Some(module) = modules.get_item(module)?.filter(|module| !module.is_none())
             && module.call_method1(is_patched, ("time",))?.is_truthy()?
         {
@@ -55,4 +51,18 @@ pub fn greenlets(py: Python<'_>) -> PyResult<bool> {
         }
     }
     Ok(false)
+}
+
+/// Returns whether this is the main thread, which runs Python's signal handlers. This executes
+/// Python code, so an error may be an exception that a signal handler raised.
+///
+/// It compares kernel thread IDs, because gevent gives each greenlet its own ident. After a fork,
+/// `main_thread().native_id` is still the parent's, so the thread ID is also compared with the
+/// PID. On Linux, the main thread's ID equals the PID.
+#[pyfunction]
+pub fn gets_signals(py: Python<'_>) -> PyResult<bool> {
+    let threading = globals().threading.bind(py);
+    let id = threading.call_method0("get_native_id")?;
+    Ok(id.eq(std::process::id())?
+        || id.eq(threading.call_method0("main_thread")?.getattr("native_id")?)?)
 }

@@ -6,14 +6,14 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyTuple, PyType};
-use pyo3::{IntoPyObjectExt, intern};
+use pyo3::types::{PyDict, PyTuple};
 use tenure::base::{Key, Token};
 use tenure::node::Session;
 
 use crate::fork_safe::ForkSafe;
+use crate::globals::globals;
 
 /// Granted locks that no caller has received yet. Dropping this value releases them.
 pub struct UnclaimedGrants {
@@ -42,7 +42,7 @@ impl Drop for UnclaimedGrants {
 /// from then on.
 pub fn assign_tokens(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
     for (grant, token) in grants.try_iter()?.zip(first..) {
-        grant?.setattr(intern!(grants.py(), "_token"), token)?;
+        grant?.setattr("_token", token)?;
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ impl Claim {
 #[pyfunction]
 pub fn releasing<'py>(method: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     let decorated = ReleasingMethod { method: method.clone().unbind(), delegates: false };
-    method.py().import("functools")?.call_method1("update_wrapper", (decorated, method))
+    globals().functools.bind(method.py()).call_method1("update_wrapper", (decorated, method))
 }
 
 /// Builds the `__exit__` method of an object that wraps a lock object. `get_lock(self)` must be a
@@ -111,11 +111,10 @@ impl ReleasingMethod {
         holder: &Bound<'py, PyAny>,
         _class: &Bound<'py, PyAny>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        static METHOD: PyOnceLock<Py<PyType>> = PyOnceLock::new();
         if holder.is_none() {
             return Ok(slf.clone().into_any());
         }
-        METHOD.import(slf.py(), "types", "MethodType")?.call1((slf, holder))
+        globals().method_type.bind(slf.py()).call1((slf, holder))
     }
 
     #[pyo3(signature = (*arguments, **named))]
@@ -128,7 +127,7 @@ impl ReleasingMethod {
         let (method, holder) = (self.method.bind(py), arguments.get_item(0)?);
         if self.delegates {
             let exc_info = arguments.get_slice(1, arguments.len());
-            return method.call1((holder,))?.call_method1(intern!(py, "__exit__"), exc_info);
+            return method.call1((holder,))?.call_method1("__exit__", exc_info);
         }
         method.call(arguments, named).inspect_err(|error| {
             // An error without a traceback means that the method never started because its
@@ -155,7 +154,7 @@ pub fn release_if_interrupted(holder: &Bound<'_, PyAny>, error: &PyErr) {
 /// Returns whether `error` is a `tenure.Error`. Such an error is the method's own result, not an
 /// interruption, so no cleanup is needed.
 pub fn is_tenure_error(py: Python<'_>, error: &PyErr) -> bool {
-    let class = py.import("tenure.errors").and_then(|module| module.getattr("Error"));
+    let class = globals().errors.bind(py).getattr("Error");
     class.is_ok_and(|class| error.is_instance(py, &class))
 }
 

@@ -5,28 +5,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use tenure::base::interrupt::{InterruptPoll, interruptible};
 use tenure::base::{Error, Result, Status};
 
-/// Returns an attribute of a module, which it imports unless `cached` has the attribute.
-///
-/// `get_or_try_init` would take the GIL while it holds the cell. A daemon thread often gets its
-/// first error at exit, and would be parked there. The next error would then hang the main thread.
-pub fn imported<'a, 'py>(
-    py: Python<'py>,
-    cached: &'a PyOnceLock<Py<PyAny>>,
-    module: &str,
-    name: &str,
-) -> PyResult<&'a Bound<'py, PyAny>> {
-    loop {
-        if let Some(value) = cached.get(py) {
-            return Ok(value.bind(py));
-        }
-        // Fails only if another thread has stored the same value.
-        let _ = cached.set(py, py.import(module)?.getattr(name)?.unbind());
-    }
-}
+use crate::caller::gets_signals;
+use crate::globals::globals;
 
 /// Builds the Python exception for an error of the core.
 pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
@@ -35,8 +18,7 @@ pub fn raise(py: Python<'_>, error: &Error) -> PyErr {
 
 /// Like [`raise`], but also sets the exception's `reason` attribute.
 pub fn raise_with_reason(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
-    static FROM_STATUS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let built = imported(py, &FROM_STATUS, "tenure.errors", "from_status").and_then(|f| {
+    let built = globals().errors.bind(py).getattr("from_status").and_then(|f| {
         f.call1((
             error.status() as i32,
             error.message(),
@@ -74,12 +56,6 @@ fn run_signal_handlers() -> InterruptPoll {
         }
     })
     .unwrap_or(InterruptPoll::Continue)
-}
-
-/// Returns whether Python runs signal handlers on this thread. This executes Python code, so an
-/// error may be an exception that a signal handler raised.
-pub fn gets_signals(py: Python<'_>) -> PyResult<bool> {
-    py.import("tenure._runtime.threads")?.call_method0("gets_signals")?.extract()
 }
 
 /// Runs a call into the core, which Ctrl-C can interrupt. On a panic, raises `PanicError` and calls

@@ -1,5 +1,7 @@
 //! The write gate and its permits.
 
+#![expect(clippy::disallowed_types, reason = "the import fills the cells of `Verdict`")]
+
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyWeakrefReference};
-use pyo3::{PyTraverseError, PyVisit, intern};
+use pyo3::{PyTraverseError, PyVisit};
 use tenure::base::sync::lock;
 use tenure::base::{Status, Token};
 use tenure::node::{AcquireId, LockOptions};
@@ -18,6 +18,7 @@ use tenure::node::{AcquireId, LockOptions};
 use crate::args;
 use crate::caller::{current_owner, greenlets};
 use crate::claim::{is_tenure_error, release_if_interrupted};
+use crate::globals::globals;
 use crate::grant_table::{GrantRef, RowId};
 use crate::session::Session;
 
@@ -153,10 +154,10 @@ impl GrantState {
         let py = owner.py();
         let user = user.map_or_else(|| current_owner(py), Ok)?;
         let reentrant =
-            if options.is_empty() { None } else { options.get_item(intern!(py, "reentrant"))? };
+            if options.is_empty() { None } else { options.get_item(&globals().names.reentrant)? };
         let is_reentrant = reentrant.map_or(Ok(false), |value| value.is_truthy())?;
         Ok(GrantState {
-            session: owner.getattr(intern!(py, "_core"))?.cast_into::<Session>()?.unbind(),
+            session: owner.getattr(&globals().names.core)?.cast_into::<Session>()?.unbind(),
             owner: owner.unbind(),
             key,
             ttl,
@@ -233,8 +234,10 @@ impl GrantState {
     }
 
     /// Stores the grant's `Lost` object unless it has one, and returns the one that it has then.
-    fn _attach(&self, py: Python<'_>, lost: &Bound<'_, PyAny>) -> Py<PyAny> {
-        self.lost.get_or_init(|| lost.clone().unbind()).clone_ref(py)
+    fn _attach(&self, lost: Bound<'_, PyAny>) -> Option<Py<PyAny>> {
+        let py = lost.py();
+        let _ = self.lost.set(lost.unbind());
+        self.lost(py)
     }
 
     /// Acquires the lock if it is available. Returns whether it was.

@@ -120,6 +120,7 @@ impl GroupPermit {
                 }
             };
             write.finish(access, timeout, Box::new(done));
+            #[expect(clippy::disallowed_methods, reason = "the cell belongs to this call")]
             let verdict = *immediate.get_or_init(|| None);
             verdict.map_or(Ok(false), |verdict| require_held(verdict, epoch).map(|()| true))
         })

@@ -12,6 +12,7 @@ mod errors;
 mod fence;
 mod fork_safe;
 mod gate;
+mod globals;
 mod grant;
 mod grant_table;
 mod granter;
@@ -56,13 +57,13 @@ use crate::inbox::{InboxItem, OperationOutcome};
 #[pymodule(gil_used = false)]
 mod _core {
     #[pymodule_export]
-    use super::caller::{current_owner, greenlets, next_owner};
+    use super::caller::{current_owner, gets_signals, greenlets, next_owner};
     #[pymodule_export]
     use super::catalog::{
         Catalog, CatalogChange, CatalogLease, CatalogObject, CatalogPlug, CheckPlug,
     };
     #[pymodule_export]
-    use super::claim::{Claim, exit_method, releasing};
+    use super::claim::{Claim, ReleasingMethod, exit_method, releasing};
     #[pymodule_export]
     use super::fence::{EpochFence, EpochPass, admit_epoch, read_epoch};
     #[pymodule_export]
@@ -112,7 +113,7 @@ mod _core {
         inbox::claim(module.py())?;
         process::watch_forks();
         log::capture_panics();
-        Ok(())
+        globals::init(module)
     }
 }
 

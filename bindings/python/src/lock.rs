@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 use pyo3::{PyTraverseError, PyVisit};
 use tenure::base::sync::lock;
@@ -15,7 +14,7 @@ use tenure::base::sync::lock;
 use crate::args;
 use crate::caller::current_owner;
 use crate::claim::{INTERRUPT_RETRIES, release_if_interrupted};
-use crate::errors::imported;
+use crate::globals::globals;
 use crate::grant::GrantState;
 
 /// A grant that was acquired through a lock object.
@@ -167,13 +166,13 @@ impl LockState {
     }
 
     /// Acquires the lock, and returns its grant.
-    fn _enter<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, GrantState>> {
-        static GRANT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        let class = imported(py, &GRANT, "tenure._locks.grant", "Grant")?;
-        let grant = class.call1((&self.owner, &self.key, &self.ttl, &self.options))?;
+    fn _enter<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, GrantState>> {
+        let (py, this) = (slf.py(), slf.get());
+        let class = slf.getattr(&globals().names.grant_type)?;
+        let grant = class.call1((&this.owner, &this.key, &this.ttl, &this.options))?;
         let grant = grant.cast_into::<GrantState>()?;
         grant.get().set_in_block(true);
-        self._acquire_grant(&grant, self.timeout.bind(py))?;
+        this._acquire_grant(&grant, this.timeout.bind(py))?;
         Ok(grant)
     }
 

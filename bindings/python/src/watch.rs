@@ -8,7 +8,7 @@ use pyo3::types::PyBytes;
 use tenure::node::{self, PeerChange, WatchEvent};
 use tenure::replication::GroupChange;
 
-use crate::errors::gets_signals;
+use crate::caller::gets_signals;
 use crate::fork_safe::NodeBound;
 use crate::inbox::{self, InboxItem};
 use crate::shards::{LocationFields, ReplicaFields, location_fields, replica_fields};

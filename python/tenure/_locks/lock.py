@@ -328,6 +328,7 @@ class Lock(BaseLock[Grant]):
     __slots__ = ()
 
     _owner: Locks
+    _grant_type = Grant
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Acquires the lock. Returns ``False`` if it was not available in time.

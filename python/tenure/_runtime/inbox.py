@@ -80,7 +80,8 @@ class Inbox:
         for name, pending in self._unstarted.items():
             if pending:
                 start(self._serve, name, name)
-        if self._worker_setup and "multiprocessing" in sys.modules:
+        # Every worker has this module. Importing it here would hang a child that is forked then.
+        if self._worker_setup and "multiprocessing.util" in sys.modules:
             with contextlib.suppress(IndexError):  # Another thread may have run the setup.
                 self._worker_setup.pop()()
 

@@ -7,7 +7,6 @@ these functions.
 from __future__ import annotations
 
 import _thread
-import os
 import sys
 import threading
 import time
@@ -16,7 +15,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from tenure._core import greenlets
+from tenure._core import gets_signals, greenlets
 
 _POLL_MIN_S = 0.0005
 _POLL_MAX_S = 0.02
@@ -47,16 +46,6 @@ def native(name: str) -> Any:
     if gevent is not None:
         return gevent.get_original("_thread", name)
     return getattr(_thread if eventlet is None else eventlet.original("_thread"), name)
-
-
-def gets_signals() -> bool:
-    """Returns whether this is the main thread, which runs Python's signal handlers.
-
-    It compares kernel thread IDs, because gevent gives each greenlet its own ident. After a fork,
-    ``main_thread().native_id`` is still the parent's, so the thread ID is also compared with the
-    PID. On Linux, the main thread's ID equals the PID.
-    """
-    return threading.get_native_id() in (os.getpid(), threading.main_thread().native_id)
 
 
 def start(run: Callable[..., object], name: str, *arguments: object) -> None:
