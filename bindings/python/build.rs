@@ -10,8 +10,9 @@ fn main() {
     // The extension stays mapped once loaded, because its threads may outlive dlclose().
     println!("cargo::rustc-cdylib-link-arg=-Wl,-z,nodelete");
     if env::var("CARGO_CFG_TARGET_POINTER_WIDTH").is_ok_and(|bits| bits == "64") {
-        // See src/thread_exit.rs.
-        let pointer = "DW.ref.rust_eh_personality";
-        println!("cargo::rustc-cdylib-link-arg=-Wl,--defsym={pointer}=tenure_personality");
+        // The C compiler that runs the linker assembles this file.
+        let source = env::var("CARGO_MANIFEST_DIR").unwrap_or_default() + "/src/thread_exit.s";
+        println!("cargo::rerun-if-changed=src/thread_exit.s");
+        println!("cargo::rustc-cdylib-link-arg={source}");
     }
 }

@@ -9,11 +9,10 @@
 //! The call sites therefore cannot be listed, but the unwinder sees them all. Before it runs any
 //! cleanup of a frame, it calls the frame's *personality routine*, and tells the routine whether
 //! the unwind is forced. All Rust frames of a library find their routine through one pointer, which
-//! `build.rs` replaces with ours. A call that does not unwind pays nothing.
+//! `thread_exit.s` replaces with ours. A call that does not unwind pays nothing.
 
 #![allow(unsafe_code)]
 
-use std::arch::global_asm;
 use std::ffi::{c_int, c_void};
 use std::thread;
 use std::time::Duration;
@@ -32,7 +31,8 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
-unsafe extern "C" fn personality(
+#[unsafe(no_mangle)]
+unsafe extern "C" fn tenure_personality(
     version: c_int,
     actions: c_int,
     class: u64,
@@ -48,14 +48,3 @@ unsafe extern "C" fn personality(
     // SAFETY: the unwinder's arguments are passed on unchanged.
     unsafe { rust_eh_personality(version, actions, class, exception, context) }
 }
-
-// A `static` with a fixed name would be exported from the extension.
-global_asm!(
-    ".pushsection .data.rel.ro.tenure_personality, \"aw\"",
-    ".globl tenure_personality",
-    ".hidden tenure_personality",
-    ".balign 8",
-    "tenure_personality: .quad {}",
-    ".popsection",
-    sym personality,
-);

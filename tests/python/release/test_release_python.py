@@ -21,7 +21,7 @@ from artifacts import (
 )
 from cluster import free_address
 from docpages import examples, parse
-from native import run
+from native import broken_personalities, run
 from paths import ROOT
 from waiting import LIMIT
 
@@ -73,6 +73,12 @@ def test_wheel_is_manylinux2014(cpu):
 @pytest.mark.parametrize("cpu", CPUS, ids=str)
 def test_wheel_uses_only_the_stable_abi(cpu):
     run([CHECKERS / "abi3audit", "--strict", artifact(cpu.wheel)], SLOW)
+
+
+@pytest.mark.parametrize("cpu", CPUS, ids=str)
+def test_wheel_can_unwind(unpacked, cpu):
+    (extension,) = unpacked(cpu.wheel).rglob("_core.abi3.so")
+    assert broken_personalities(extension) == []
 
 
 def test_metadata_passes_twine():

@@ -123,6 +123,28 @@ def compile_program(
     return out
 
 
+def broken_personalities(binary: Path) -> list[int]:
+    """Returns the addresses at which the unwinder would look in vain for a personality routine.
+
+    A panic in such a binary is a segmentation fault. The binary may be stripped, or for any CPU.
+    """
+    listing = run(["readelf", "-W", "--sections", "--relocs", binary]).stdout
+    (section,) = re.findall(r" \.eh_frame +\w+ +(\w+) ", listing)
+    relocated = {int(at, 16) for at in re.findall(r"^(\w{16}) .*_RELATIVE ", listing, re.MULTILINE)}
+    frames = run(["readelf", "--debug-dump=frames", binary]).stdout
+    entry = r'^(\w+) \w+ 0+ CIE\n.*\n.*"zPLR"\n(?:.*\n){3} +Augmentation data: +9b((?: \w\w){4})'
+    # The 20th byte of such an entry starts the distance from that byte to the routine's pointer.
+    pointers = [
+        int(section, 16)
+        + int(offset, 16)
+        + 19
+        + int.from_bytes(bytes.fromhex(distance), "little", signed=True)
+        for offset, distance in re.findall(entry, frames, re.MULTILINE)
+    ]
+    assert pointers, "the scan misses the unwind tables"
+    return [pointer for pointer in pointers if pointer not in relocated]
+
+
 def missing_protections(binary: Path) -> list[str]:
     """Returns the usual mitigations of memory corruption that an ELF file lacks."""
     options = ["--wide", "--file-header", "--segments", "--dynamic", "--dyn-syms"]
