@@ -36,7 +36,7 @@ from tenure._base.paging import PAGE_SIZE, Listing
 from tenure._base.typing import Self, Unpack
 from tenure._core import current_owner, releasing
 from tenure._locks.election import LocksAndElections
-from tenure._locks.grant import BaseNode, LossTracker, keep_open, mark_closed
+from tenure._locks.grant import BaseNode, end_grants, keep_open, mark_closed
 from tenure._locks.once import tick_ms, to_datetime
 from tenure._locks.shutdown import CLOSE_TIMEOUT_S, stop_work
 from tenure._locks.subscription import subscribe
@@ -119,16 +119,19 @@ class Session(LocksAndElections):
         """
         self._close(current_owner())
 
-    def _release_unused(self) -> None:
+    def _release_later(self) -> None:
         """Called by ``releasing`` if a signal handler interrupts :meth:`close`."""
-        stop_work(self, 0, current_owner())
+        if not self._closed:
+            stop_work(self, 0, current_owner())
+            self._core.close_later()
+            self._closed = True
 
     def _close(self, caller: int) -> None:
         stop_work(self, CLOSE_TIMEOUT_S, caller)
         with contextlib.suppress(ClosedError):
             self._core.close()
         self._closed = True
-        self._unpin_grants()
+        end_grants(self._core.grants())
         mark_closed(self._node, self)
 
     def __enter__(self) -> Self:
@@ -215,7 +218,6 @@ class Node(LocksAndElections, BaseNode):
             raise
         self._may_block = self._open.may_block
         self._core = self._open.session()
-        self._losses = LossTracker()
         self._init_grants()
         self._services = set()
         self._listeners: list[Callable[[Event], object]] = []
@@ -613,18 +615,14 @@ class Node(LocksAndElections, BaseNode):
             self._open.close(timeout)
         finally:
             self._closed = True
-            self._unpin_grants()
+            end_grants(self._open.grants())
             for service in self._services.copy():
                 mark_closed(self, service)
 
     def _stop_callbacks(self, services: Iterable[object], timeout: Duration) -> None:
         if self._runner is not None:
             self._runner.close()
-        if inbox().on_inbox_thread():
-            self._losses.close()
-        else:
-            inbox().post(self._losses.close)
-            inbox().flush(1.0)
+        inbox().flush(1.0)
         self._listeners.clear()
         self._subscriptions.clear()
         # The stack stops every host, even if another one times out.
@@ -661,7 +659,8 @@ class Node(LocksAndElections, BaseNode):
     def _deliver(self, fields: dict[str, Any]) -> None:
         event = Event(**fields)
         if event.kind is EventKind.LOST and event.token is not None:
-            self._losses.report(event.token, event.reason or "expired")
+            for grant in self._open.grants(event.token):
+                grant._lose(event.reason or "expired")
         for listener in self._listeners.copy():
             try:
                 call(listener, event)

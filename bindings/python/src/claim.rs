@@ -12,6 +12,7 @@ use pyo3::types::{PyDict, PyTuple};
 use tenure::base::{Key, Token};
 use tenure::node::Session;
 
+use crate::errors::is_error;
 use crate::fork_safe::ForkSafe;
 use crate::globals::globals;
 
@@ -143,19 +144,13 @@ impl ReleasingMethod {
 /// signal may interrupt it.
 pub const INTERRUPT_RETRIES: usize = 8;
 
-/// Releases the locks of `holder` in the background if `error` comes from a signal handler.
+/// Releases the locks of `holder` in the background if `error` comes from a signal handler. A
+/// `tenure.Error` is the method's own result, and needs no cleanup.
 pub fn release_if_interrupted(holder: &Bound<'_, PyAny>, error: &PyErr) {
-    if !is_tenure_error(holder.py(), error) {
+    if !is_error(holder.py(), error, "Error") {
         // The caller must see `error`, so an error from `release` is ignored.
-        drop(release(holder));
+        (0..INTERRUPT_RETRIES).find_map(|_| release(holder).ok());
     }
-}
-
-/// Returns whether `error` is a `tenure.Error`. Such an error is the method's own result, not an
-/// interruption, so no cleanup is needed.
-pub fn is_tenure_error(py: Python<'_>, error: &PyErr) -> bool {
-    let class = globals().errors.bind(py).getattr("Error");
-    class.is_ok_and(|class| error.is_instance(py, &class))
 }
 
 /// Releases the locks of a grant, a tuple of grants, a leadership or a session.
@@ -163,17 +158,6 @@ fn release(holder: &Bound<'_, PyAny>) -> PyResult<()> {
     if let Ok(grants) = holder.cast::<PyTuple>() {
         return grants.iter().try_for_each(|grant| release(&grant));
     }
-    if let Some(closed) = holder.getattr_opt("_closed")? {
-        if !closed.is_truthy()? {
-            (0..INTERRUPT_RETRIES).find_map(|_| holder.call_method0("_release_unused").ok());
-            holder.setattr("_closed", true)?;
-            holder.getattr("_core")?.call_method0("close_later")?;
-        }
-        return Ok(());
-    }
-    if let Some(grant) = holder.getattr_opt("grant")? {
-        return release(&grant);
-    }
-    holder.call_method0("_release_unwatched")?;
-    holder.call_method0("_mark_released").map(drop)
+    let grant = holder.getattr_opt("grant")?;
+    grant.as_ref().unwrap_or(holder).call_method0("_release_later").map(drop)
 }

@@ -34,6 +34,11 @@ pub fn raise_with_reason(py: Python<'_>, error: &Error, reason: &str) -> PyErr {
     }
 }
 
+/// Returns whether `error` is an instance of this class of `tenure.errors`.
+pub fn is_error(py: Python<'_>, error: &PyErr, class: &str) -> bool {
+    globals().errors.bind(py).getattr(class).is_ok_and(|class| error.is_instance(py, &class))
+}
+
 /// Builds an `InvalidArgumentError` that names the argument and the reason.
 pub fn invalid(py: Python<'_>, argument: &str, reason: impl std::fmt::Display) -> PyErr {
     raise(py, &Error::invalid(argument, reason))

@@ -1,15 +1,15 @@
-//! The state of a grant, and its acquisition and release.
+//! The life of a grant: its acquisition, loss and release. Only this module changes its state.
 //!
 //! An acquisition or release that succeeds runs no Python code, so it is fast, and no signal
-//! handler can interrupt it. Anything else, such as explaining a loss, is left to the methods of
-//! the Python subclass, `tenure._locks.grant.BaseGrant`.
+//! handler can interrupt it. Python code runs only for what the core cannot do: to wait among
+//! greenlets, to wake those who wait for a loss, and to warn of a grant that was dropped.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyWeakrefReference};
+use pyo3::types::{IntoPyDict, PyDict, PyWeakrefReference};
 use pyo3::{PyTraverseError, PyVisit};
 use tenure::base::sync::lock;
 use tenure::base::{Status, Token};
@@ -17,7 +17,7 @@ use tenure::node::{AcquireId, LockOptions};
 
 use crate::args;
 use crate::caller::{current_owner, greenlets};
-use crate::claim::{is_tenure_error, release_if_interrupted};
+use crate::errors::is_error;
 use crate::globals::globals;
 use crate::grant_table::{GrantRef, RowId};
 use crate::session::Session;
@@ -47,6 +47,8 @@ pub struct GrantState {
     is_in_block: AtomicBool,
     is_released: AtomicBool,
     row: Mutex<Option<RowId>>,
+    /// Why the grant was lost. The core remembers only its latest losses.
+    loss: OnceLock<String>,
     /// The `Lost` object, once somebody has asked for it.
     lost: OnceLock<Py<PyAny>>,
 }
@@ -65,9 +67,33 @@ impl GrantState {
     }
 
     fn pin(&self, py: Python<'_>, grant: GrantRef) -> PyResult<()> {
-        let id = self.session.get().grants.insert(self.name(py)?, grant, self.owner.clone_ref(py));
+        let session = self.session.get();
+        let end = RowId::end_of(session.number, self.name(py)?);
+        let id = session.grants.insert(end, self.token().0, grant, self.owner.clone_ref(py));
         *lock(&self.row) = Some(id);
         Ok(())
+    }
+
+    /// Returns why the grant was lost, if that is known. Never blocks.
+    fn loss(&self) -> Option<&str> {
+        self.loss
+            .get()
+            .map(String::as_str)
+            .or_else(|| self.session.get().loss_reason(self.token().0))
+    }
+
+    /// Passes the grant's state to its `Lost` object.
+    fn notify(&self, py: Python<'_>) -> PyResult<()> {
+        let Some(lost) = self.lost.get() else { return Ok(()) };
+        lost.call_method1(py, "_update", (self.loss.get(), self.is_released())).map(drop)
+    }
+
+    /// Adds the key and the recorded loss to an exception.
+    fn describe(&self, error: Bound<'_, PyAny>) -> PyResult<PyErr> {
+        let class = globals().errors.bind(error.py()).getattr("LossReason")?;
+        error.setattr("reason", self.loss.get().map(|loss| class.call1((loss,))).transpose()?)?;
+        error.setattr("key", &self.key)?;
+        Ok(PyErr::from_value(error))
     }
 
     /// Acquires the lock. Calls `before_waiting` unless an in-memory node grants the lock at once.
@@ -90,13 +116,21 @@ impl GrantState {
             Self::wait(slf, limit)
         };
         acquire().map_err(|error| {
-            this._release_unwatched(py);
-            if !is_tenure_error(py, &error) {
-                return error;
-            }
-            let explained = slf.call_method1("_acquire_error", (error.into_value(py),));
-            explained.map_or_else(|interrupt| interrupt, PyErr::from_value)
+            let explained = this._release_later(py).and_then(|()| this.explain(py, error));
+            explained.unwrap_or_else(|interrupt| interrupt)
         })
+    }
+
+    /// Returns the exception that the caller of a failed acquisition gets.
+    fn explain(&self, py: Python<'_>, error: PyErr) -> PyResult<PyErr> {
+        if is_error(py, &error, "OperationTimeout") {
+            let class = globals().errors.bind(py).getattr("LockTimeout")?;
+            return class.call_method1("_from", (error, &self.key)).map(PyErr::from_value);
+        }
+        if !self.is_cancelled() || !is_error(py, &error, "CancelledError") {
+            return Ok(error);
+        }
+        lock_error("CancelledError", "acquire", self.key.bind(py), "the request was cancelled")
     }
 
     fn wait(slf: &Bound<'_, Self>, timeout: Option<Duration>) -> PyResult<()> {
@@ -106,37 +140,55 @@ impl GrantState {
         Self::set_token(slf, this.session.get().wait(py, keys, &options, timeout, submitted)?)
     }
 
-    fn release(slf: &Bound<'_, Self>) -> PyResult<()> {
-        let (py, this) = (slf.py(), slf.get());
-        let (session, name, token) = (this.session.get(), this.name(py)?, this.token());
-        let is_intact = this.lost.get().is_none() && session.is_held(name, token);
-        let loss = if is_intact { None } else { Some(slf.call_method0("_loss_reason")?) };
-        // Set the flag before other threads can run. Nested re-entrant grants share a token, so a
-        // concurrent second release would undo the outer acquisition.
-        if this.is_released.swap(true, SeqCst) {
-            return Err(PyErr::from_value(slf.call_method1("_already_released", ("release",))?));
-        }
+    fn release(&self, py: Python<'_>) -> PyResult<()> {
+        let (name, was_lost) = (self.name(py)?, self._begin_release(py)?);
         let mut is_released = false;
-        let result = session.call(py, |s| {
-            let result = s.release(name, token);
+        let result = self.session.get().call(py, |s| {
+            let result = s.release(name, self.token());
             // After `Unavailable`, the release is retried in the background.
             is_released = !matches!(&result, Err(e) if e.status() != Status::Unavailable);
             result
         });
-        if !is_released {
-            this.is_released.store(false, SeqCst);
-        }
-        let error = match result {
-            Ok(()) if is_intact && this.lost.get().is_none() => {
-                this._unpin();
-                return Ok(());
+        match result {
+            Err(interrupt) if !is_error(py, &interrupt, "Error") => {
+                self.is_released.store(is_released, SeqCst);
+                Err(interrupt)
             }
-            Ok(()) => None,
-            Err(error) if is_tenure_error(py, &error) => Some(error.into_value(py)),
-            Err(interrupt) => return Err(interrupt),
-        };
-        slf.call_method1("_finish_release", (loss, error)).map(drop)
+            result => self.finish_release(py, was_lost, result),
+        }
     }
+
+    /// Records the result of a release. A grant that `was_lost` before is an error even if the
+    /// release succeeded or got no response, because the lock did not protect the work to the end.
+    fn finish_release(&self, py: Python<'_>, was_lost: bool, result: PyResult<()>) -> PyResult<()> {
+        let is = |class| result.as_ref().is_err_and(|error| is_error(py, error, class));
+        let is_done = result.is_ok() || is("UnavailableError");
+        let is_lost = (was_lost && !is("ForkedError")) || is("ClosedError") || is("LeaseError");
+        if is_lost {
+            self._lose(py, if is("ClosedError") { "closed" } else { "expired" })?;
+        }
+        if is_lost || is_done {
+            self._mark_released(py)?;
+        } else {
+            self.is_released.store(false, SeqCst);
+        }
+        if is_lost && (is_done || is("LeaseError")) {
+            return self._check(py, "release", "NotHolderError");
+        }
+        result.or_else(|error| Err(self.describe(error.into_value(py).into_bound(py).into_any())?))
+    }
+}
+
+fn lock_error(class: &str, verb: &str, key: &Bound<'_, PyAny>, cause: &str) -> PyResult<PyErr> {
+    let (py, message) = (key.py(), format!("cannot {verb} lock {}: {cause}", key.repr()?));
+    let class = globals().errors.bind(py).getattr(class)?;
+    class.call((message,), Some(&[("key", key)].into_py_dict(py)?)).map(PyErr::from_value)
+}
+
+/// Returns the exception for a release by a caller that has no grant.
+#[pyfunction]
+pub fn not_held(key: &Bound<'_, PyAny>) -> PyResult<PyErr> {
+    lock_error("NotHolderError", "release", key, "the caller does not hold it")
 }
 
 #[pymethods]
@@ -170,6 +222,7 @@ impl GrantState {
             is_in_block: false.into(),
             is_released: false.into(),
             row: Mutex::new(None),
+            loss: OnceLock::new(),
             lost: OnceLock::new(),
         })
     }
@@ -191,19 +244,9 @@ impl GrantState {
         self.user.load(SeqCst)
     }
 
-    #[setter(_user)]
-    fn set_user(&self, user: u64) {
-        self.user.store(user, SeqCst);
-    }
-
     #[getter(_in_block)]
     fn is_in_block(&self) -> bool {
         self.is_in_block.load(SeqCst)
-    }
-
-    #[setter(_in_block)]
-    pub fn set_in_block(&self, is_in_block: bool) {
-        self.is_in_block.store(is_in_block, SeqCst);
     }
 
     #[getter(_released)]
@@ -211,9 +254,9 @@ impl GrantState {
         self.is_released.load(SeqCst)
     }
 
-    #[setter(_released)]
-    fn set_released(&self, is_released: bool) {
-        self.is_released.store(is_released, SeqCst);
+    #[getter(_is_lost)]
+    fn is_lost(&self) -> bool {
+        self.loss().is_some()
     }
 
     #[getter(_cancelled)]
@@ -221,11 +264,10 @@ impl GrantState {
         self.is_cancelled.load(SeqCst)
     }
 
-    /// Whether the grant is in its session's table.
+    /// Whether the grant is in its node's table.
     #[getter(_pinned)]
     fn is_pinned(&self) -> bool {
-        let row = *lock(&self.row);
-        row.is_some_and(|id| self.session.get().grants.contains(id))
+        lock(&self.row).is_some()
     }
 
     #[getter(_lost)]
@@ -233,11 +275,40 @@ impl GrantState {
         self.lost.get().map(|lost| lost.clone_ref(py))
     }
 
-    /// Stores the grant's `Lost` object unless it has one, and returns the one that it has then.
-    fn _attach(&self, lost: Bound<'_, PyAny>) -> Option<Py<PyAny>> {
-        let py = lost.py();
-        let _ = self.lost.set(lost.unbind());
-        self.lost(py)
+    /// Stores the grant's `Lost` object unless it has one.
+    fn _attach(&self, py: Python<'_>, lost: Py<PyAny>) -> PyResult<()> {
+        let _ = self.lost.set(lost);
+        self.notify(py)
+    }
+
+    /// Records a loss, with `reason` unless another is known.
+    fn _lose(&self, py: Python<'_>, reason: &str) -> PyResult<()> {
+        let _ = self.loss.set(self.loss().unwrap_or(reason).to_owned());
+        self.notify(py)
+    }
+
+    /// Raises an exception of the class `kind` if the grant has been released. Nested re-entrant grants
+    /// share a token, which the core accepts while the outer one is held.
+    fn _check(&self, py: Python<'_>, verb: &str, kind: &str) -> PyResult<()> {
+        if self.is_released() { Err(self._not_held(py, verb, kind)?) } else { Ok(()) }
+    }
+
+    /// Returns the exception for a use of a grant that has ended.
+    fn _not_held(&self, py: Python<'_>, verb: &str, kind: &str) -> PyResult<PyErr> {
+        let cause = self.loss.get().map(|loss| format!("it was lost ({loss})"));
+        let cause = cause.as_deref().unwrap_or("it was already released");
+        let error = lock_error(kind, verb, self.key.bind(py), cause)?.into_value(py);
+        error.setattr(py, "token", self.token().0)?;
+        self.describe(error.into_bound(py).into_any())
+    }
+
+    /// Starts a `with` block of `user`, which defaults to the calling thread or greenlet.
+    #[pyo3(signature = (user = None, /))]
+    pub fn _enter_block(&self, py: Python<'_>, user: Option<u64>) -> PyResult<()> {
+        self._check(py, "use", "NotHolderError")?;
+        self.user.store(user.map_or_else(|| current_owner(py), Ok)?, SeqCst);
+        self.is_in_block.store(true, SeqCst);
+        Ok(())
     }
 
     /// Acquires the lock if it is available. Returns whether it was.
@@ -250,6 +321,11 @@ impl GrantState {
     /// Waits up to `timeout` for the lock.
     fn _acquire(slf: &Bound<'_, Self>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
         Self::acquire(slf, timeout, || ())
+    }
+
+    /// Like the end of a failed `_acquire`, for a wait in asyncio.
+    fn _acquire_error(&self, error: Bound<'_, PyAny>) -> PyResult<PyErr> {
+        self.explain(error.py(), PyErr::from_value(error))
     }
 
     /// Records the request that waits for the lock.
@@ -272,37 +348,69 @@ impl GrantState {
     }
 
     /// Releases the lock, and waits until the release is acknowledged.
-    pub fn _release(slf: &Bound<'_, Self>) -> PyResult<()> {
-        Self::release(slf).inspect_err(|error| release_if_interrupted(slf.as_any(), error))
+    pub fn _release(&self, py: Python<'_>) -> PyResult<()> {
+        self.release(py).inspect_err(|error| {
+            if !is_error(py, error, "Error") {
+                // The caller must see the signal handler's exception, not a later one.
+                drop(self._release_later(py));
+            }
+        })
+    }
+
+    /// Reserves the release for the caller, and returns whether the grant was lost before. Nested
+    /// re-entrant grants share a token, so a second release would undo the outer acquisition.
+    fn _begin_release(&self, py: Python<'_>) -> PyResult<bool> {
+        let is_intact =
+            self.loss.get().is_none() && self.session.get().is_held(self.name(py)?, self.token());
+        let was_lost = !is_intact && self.is_lost();
+        if self.is_released.swap(true, SeqCst) {
+            return Err(self._not_held(py, "release", "NotHolderError")?);
+        }
+        Ok(was_lost)
+    }
+
+    /// Completes `_begin_release` with the result of the request.
+    fn _finish_release(
+        &self,
+        py: Python<'_>,
+        was_lost: bool,
+        error: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<()> {
+        self.finish_release(py, was_lost, error.map(PyErr::from_value).map_or(Ok(()), Err))
     }
 
     /// Releases the lock at the end of a `with` block. If the block raised `error`, a failure of
     /// the release is suppressed.
-    pub fn _exit_block(slf: &Bound<'_, Self>, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        if slf.get().is_released() {
+    pub fn _exit_block(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
+        let py = error.py();
+        if self.is_released() {
             return Ok(());
         }
-        match Self::_release(slf) {
-            Err(failure) if is_tenure_error(slf.py(), &failure) => {
-                slf.call_method0("_mark_released")?;
+        match self._release(py) {
+            Err(failure) if is_error(py, &failure, "Error") => {
+                self._mark_released(py)?;
                 if error.is_none() { Err(failure) } else { Ok(()) }
             }
             result => result,
         }
     }
 
-    /// Releases the lock, if it was granted, without waiting and without telling a `Lost` object.
-    pub fn _release_unwatched(&self, py: Python<'_>) {
-        if !self.is_released.swap(true, SeqCst)
-            && self.token().0 != 0
-            && let Ok(name) = self.name(py)
-        {
-            self.session.get().release_in_background(name, self.token());
+    /// Releases the lock, if it was granted, without waiting for the result.
+    pub fn _release_later(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.is_released.swap(true, SeqCst) && self.token().0 != 0 {
+            self.session.get().release_in_background(self.name(py)?, self.token());
         }
-        self._unpin();
+        self._mark_released(py)
     }
 
-    /// Removes the grant from its session's table.
+    /// Ends the grant without a request to the core.
+    fn _mark_released(&self, py: Python<'_>) -> PyResult<()> {
+        self.is_released.store(true, SeqCst);
+        self._unpin();
+        self.notify(py)
+    }
+
+    /// Removes the grant from its node's table.
     fn _unpin(&self) {
         let row = lock(&self.row).take();
         if let Some(id) = row {
@@ -343,7 +451,7 @@ pub fn latest_grant<'py>(
     user: Option<u64>,
 ) -> PyResult<Option<Bound<'py, GrantState>>> {
     let (py, name) = (key.py(), args::bytes("key", key)?);
-    let mut position = RowId::end_of(name);
+    let mut position = RowId::end_of(session.number, name);
     while let Some((id, grant)) = session.grants.before(py, position) {
         let grant = grant.cast_into::<GrantState>()?;
         let state = grant.get();

@@ -1,4 +1,4 @@
-//! The unreleased grants of a session, by key.
+//! The unreleased grants of a node, by session and key, and by token.
 //!
 //! Finalizing a node or session closes it, which would end its grants. Finalizers in a reference
 //! cycle run in any order, so a reference from the grant alone would not keep its owner open. Each
@@ -7,7 +7,7 @@
 //! Finalizers and signal handlers use the table too, so no Python object is created or freed while
 //! its mutex is held.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Mutex;
 
@@ -15,19 +15,20 @@ use pyo3::prelude::*;
 use pyo3::types::PyWeakrefReference;
 use tenure::base::sync::lock;
 
-/// The position of a row. The rows of a key are adjacent, and ordered by age.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The position of a row. The rows of a session's key are adjacent, and ordered by age.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowId {
+    session: u64,
     key_hash: u64,
     serial: u64,
 }
 
 impl RowId {
     /// Returns the position after all rows of `key`.
-    pub fn end_of(key: &[u8]) -> RowId {
+    pub fn end_of(session: u64, key: &[u8]) -> RowId {
         let mut hasher = DefaultHasher::new();
         hasher.write(key);
-        RowId { key_hash: hasher.finish(), serial: u64::MAX }
+        RowId { session, key_hash: hasher.finish(), serial: u64::MAX }
     }
 }
 
@@ -50,12 +51,15 @@ impl GrantRef {
 
 struct Row {
     grant: GrantRef,
+    token: u64,
     _owner: Py<PyAny>,
 }
 
 #[derive(Default)]
 struct Rows {
     by_id: BTreeMap<RowId, Row>,
+    /// The event of a loss has a token, but its session ID may be one that no session has any more.
+    by_token: BTreeSet<(u64, RowId)>,
     last_serial: u64,
 }
 
@@ -63,30 +67,37 @@ struct Rows {
 pub struct GrantTable(Mutex<Rows>);
 
 impl GrantTable {
-    pub fn insert(&self, key: &[u8], grant: GrantRef, owner: Py<PyAny>) -> RowId {
-        let (end, mut rows) = (RowId::end_of(key), lock(&self.0));
+    /// Adds a row just before `end`, which comes from [`RowId::end_of`].
+    pub fn insert(&self, end: RowId, token: u64, grant: GrantRef, owner: Py<PyAny>) -> RowId {
+        let mut rows = lock(&self.0);
         rows.last_serial += 1;
         let id = RowId { serial: rows.last_serial, ..end };
-        rows.by_id.insert(id, Row { grant, _owner: owner });
+        rows.by_id.insert(id, Row { grant, token, _owner: owner });
+        rows.by_token.insert((token, id));
         id
     }
 
     pub fn remove(&self, id: RowId) {
-        let row = lock(&self.0).by_id.remove(&id);
-        drop(row);
+        let mut rows = lock(&self.0);
+        if let Some(row) = rows.by_id.remove(&id) {
+            rows.by_token.remove(&(row.token, id));
+            // The row is freed afterwards, because that can run finalizers.
+            drop(rows);
+        }
     }
 
-    pub fn clear(&self) {
-        let rows = std::mem::take(&mut lock(&self.0).by_id);
-        drop(rows);
+    pub fn of_session<'py>(&self, py: Python<'py>, session: u64) -> Vec<Bound<'py, PyAny>> {
+        let (rows, start) = (lock(&self.0), |session| RowId { session, ..RowId::default() });
+        let own = rows.by_id.range(start(session)..start(session + 1));
+        own.filter_map(|(_, row)| row.grant.get(py)).collect()
     }
 
-    pub fn contains(&self, id: RowId) -> bool {
-        lock(&self.0).by_id.contains_key(&id)
-    }
-
-    pub fn all<'py>(&self, py: Python<'py>) -> Vec<Bound<'py, PyAny>> {
-        lock(&self.0).by_id.values().filter_map(|row| row.grant.get(py)).collect()
+    /// Returns the grants that have `token`, or else all grants.
+    pub fn find<'py>(&self, py: Python<'py>, token: Option<u64>) -> Vec<Bound<'py, PyAny>> {
+        let rows = lock(&self.0);
+        let later = rows.by_token.range((token.unwrap_or(0), RowId::default())..);
+        let found = later.take_while(|(other, _)| token.is_none_or(|token| token == *other));
+        found.filter_map(|(_, id)| rows.by_id.get(id)?.grant.get(py)).collect()
     }
 
     /// Returns the grant that precedes `id` among those whose keys have the same hash.

@@ -69,7 +69,7 @@ mod _core {
     #[pymodule_export]
     use super::gate::{Gate, HeartbeatReceiver, Permit, SharedGate, Verdict};
     #[pymodule_export]
-    use super::grant::{GrantState, latest_grant};
+    use super::grant::{GrantState, latest_grant, not_held};
     #[pymodule_export]
     use super::granter::Granter;
     #[pymodule_export]

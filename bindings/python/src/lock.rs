@@ -15,7 +15,7 @@ use crate::args;
 use crate::caller::current_owner;
 use crate::claim::{INTERRUPT_RETRIES, release_if_interrupted};
 use crate::globals::globals;
-use crate::grant::GrantState;
+use crate::grant::{GrantState, not_held};
 
 /// A grant that was acquired through a lock object.
 struct Held {
@@ -129,7 +129,7 @@ impl LockState {
         drop(held);
         match taken {
             Some(held) => Ok(held.grant.into_bound(slf.py())),
-            None => Err(PyErr::from_value(slf.call_method0("_not_held")?)),
+            None => Err(not_held(slf.get().key.bind(slf.py()))?),
         }
     }
 
@@ -151,18 +151,18 @@ impl LockState {
     }
 
     /// Undoes `_acquire_grant`, whether or not it has succeeded.
-    fn _discard(&self, grant: &Bound<'_, GrantState>) {
+    fn _discard(&self, grant: &Bound<'_, GrantState>) -> PyResult<()> {
         let mut held = lock(&self.held);
         if let Some(at) = held.iter().rposition(|held| held.grant.is(grant)) {
             held.remove(at);
         }
         drop(held);
-        grant.get()._release_unwatched(grant.py());
+        grant.get()._release_later(grant.py())
     }
 
     /// Undoes one acquisition of the calling thread.
     fn _release_one(slf: &Bound<'_, Self>) -> PyResult<()> {
-        GrantState::_release(&Self::take_own(slf)?)
+        Self::take_own(slf)?.get()._release(slf.py())
     }
 
     /// Acquires the lock, and returns its grant.
@@ -171,7 +171,7 @@ impl LockState {
         let class = slf.getattr(&globals().names.grant_type)?;
         let grant = class.call1((&this.owner, &this.key, &this.ttl, &this.options))?;
         let grant = grant.cast_into::<GrantState>()?;
-        grant.get().set_in_block(true);
+        grant.get()._enter_block(py, Some(grant.get().user()))?;
         this._acquire_grant(&grant, this.timeout.bind(py))?;
         Ok(grant)
     }
@@ -185,7 +185,7 @@ impl LockState {
         error: &Bound<'_, PyAny>,
         _trace: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        GrantState::_exit_block(&Self::take_own(slf)?, error)
+        Self::take_own(slf)?.get()._exit_block(error)
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {

@@ -1,5 +1,6 @@
 //! Nodes, and the fields of their listings and events.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use crate::catalog::{Catalog, CatalogPlug, CheckPlug};
 use crate::errors::{guard, invalid, raise};
 use crate::fork_safe::{ForkSafe, NodeBound};
 use crate::gate::Gate;
+use crate::grant_table::GrantTable;
 use crate::granter::{Granter, IssuedLeaseFields, issued_lease_fields};
 use crate::groups::{Groups, Servers};
 use crate::host::ShardPlug;
@@ -46,6 +48,7 @@ pub struct Node {
     number: u64,
     engine: &'static str,
     watched: AtomicBool,
+    grants: Arc<GrantTable>,
 }
 
 /// Builds a configuration from a dict of setting names and string values.
@@ -59,6 +62,10 @@ fn config(py: Python<'_>, settings: &Bound<'_, PyDict>) -> PyResult<Config> {
 }
 
 impl Node {
+    fn wrap(&self, session: node::Session) -> Session {
+        Session::new(session, self.inner.clone(), self.may_block(), self.grants.clone())
+    }
+
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -91,7 +98,13 @@ impl Node {
         let open = || http::open(&config, open);
         let node = guard(py, |_| (), || py.detach(open))?;
         let engine = node.status().engine.as_str();
-        Ok(Node { inner: ForkSafe::new(node), number, engine, watched: AtomicBool::new(false) })
+        Ok(Node {
+            inner: ForkSafe::new(node),
+            number,
+            engine,
+            watched: AtomicBool::new(false),
+            grants: Arc::default(),
+        })
     }
 
     /// The node ID.
@@ -115,8 +128,13 @@ impl Node {
 
     /// Returns the node's default session.
     fn session(&self, py: Python<'_>) -> PyResult<Session> {
-        let node = self.inner.get(py)?;
-        Ok(Session::new(node.session(), node.clone(), self.may_block()))
+        Ok(self.wrap(self.inner.get(py)?.session()))
+    }
+
+    /// Returns the unreleased grant objects of all sessions, or only those that have `token`.
+    #[pyo3(signature = (token = None))]
+    fn grants<'py>(&self, py: Python<'py>, token: Option<u64>) -> Vec<Bound<'py, PyAny>> {
+        self.grants.find(py, token)
     }
 
     /// Waits until the node is ready.
@@ -206,8 +224,7 @@ impl Node {
         ttl: &Bound<'_, PyAny>,
     ) -> PyResult<Session> {
         let (name, ttl) = (args::utf8("name", name)?, args::duration("ttl", ttl)?);
-        let session = self.call(py, |n| n.open_session(name, ttl))?;
-        Ok(Session::new(session, self.inner.get(py)?.clone(), self.may_block()))
+        Ok(self.wrap(self.call(py, |n| n.open_session(name, ttl))?))
     }
 
     /// Creates an orchestrator. `options` is JSON.
@@ -392,8 +409,7 @@ impl Node {
             invalid(py, "secret", format_args!("expected 16 bytes, not {}", secret.len()))
         })?;
         let secret = u128::from_le_bytes(secret);
-        let session = self.call(py, |n| n.take_over(name, ttl, secret, keep))?;
-        Ok(Session::new(session, self.inner.get(py)?.clone(), self.may_block()))
+        Ok(self.wrap(self.call(py, |n| n.take_over(name, ttl, secret, keep))?))
     }
 
     /// Returns the node's status as JSON.

@@ -10,6 +10,7 @@ use tenure::node::{self, LockMode, LockOptions};
 use tenure::plug::LockService;
 
 use crate::args;
+use crate::caller::next_owner;
 use crate::claim::{UnclaimedGrants, assign_tokens};
 use crate::errors::{guard, raise};
 use crate::fork_safe::ForkSafe;
@@ -24,13 +25,20 @@ pub struct Session {
     node: ForkSafe<node::Node>,
     /// Whether calls may block.
     pub may_block: bool,
-    pub grants: GrantTable,
+    pub grants: Arc<GrantTable>,
+    /// Identifies the session in `grants`. Unlike its ID in the ledger, this never changes.
+    pub number: u64,
 }
 
 impl Session {
-    pub fn new(inner: node::Session, node: node::Node, may_block: bool) -> Session {
+    pub fn new(
+        inner: node::Session,
+        node: node::Node,
+        may_block: bool,
+        grants: Arc<GrantTable>,
+    ) -> Session {
         let (inner, node) = (ForkSafe::new(inner), ForkSafe::new(node));
-        Session { inner, node, may_block, grants: GrantTable::default() }
+        Session { inner, node, may_block, grants, number: next_owner() }
     }
 
     /// Exposes the session as a lock service, which can guard an orchestrator's runs.
@@ -139,12 +147,7 @@ impl Session {
     /// Returns the grant objects that have not been released.
     #[pyo3(name = "grants")]
     fn all_grants<'py>(&self, py: Python<'py>) -> Vec<Bound<'py, PyAny>> {
-        self.grants.all(py)
-    }
-
-    /// Forgets the grant objects, so that they no longer keep their owner alive.
-    fn unpin_grants(&self) {
-        self.grants.clear();
+        self.grants.of_session(py, self.number)
     }
 
     /// Acquires several locks atomically and stores their tokens in `grants`.
@@ -313,7 +316,7 @@ impl Session {
     }
 
     /// Returns the reason why a grant was lost, or `None` while it is held.
-    fn loss_reason(&self, token: u64) -> Option<&'static str> {
+    pub fn loss_reason(&self, token: u64) -> Option<&'static str> {
         self.inner.loss_reason(Token(token)).map(node::LossReason::as_str)
     }
 

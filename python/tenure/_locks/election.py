@@ -243,7 +243,7 @@ class Election(NonCopyable):
     def _block_grant(self) -> Grant:
         """Returns a grant for whose work a shutdown waits."""
         grant = Grant(self._owner, self._name, self._ttl, self._lock._options)
-        grant._in_block = True
+        grant._enter_block()
         return grant
 
     def __enter__(self) -> Leadership:

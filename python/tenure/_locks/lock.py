@@ -20,7 +20,7 @@ from tenure._base.noncopyable import NonCopyable, public_name
 from tenure._base.typing import Unpack
 from tenure._core import current_owner, greenlets
 from tenure._locks import waiting
-from tenure._locks.grant import BaseGrant, Grant, GrantOwner, Grants, not_held
+from tenure._locks.grant import BaseGrant, Grant, GrantOwner, Grants
 from tenure.errors import (
     InvalidArgumentError,
     LockTimeout,
@@ -223,14 +223,14 @@ class Locks(GrantOwner):
 
         Experimental: this API may change in any release.
         """
-        return Grants(adopt(Grant, self, *held) for held in self._core.inherited())
+        return Grants(adopt(Grant, self, current_owner(), *held) for held in self._core.inherited())
 
     def release_all(self) -> int:
         """Releases all locks of this session except gate leases. Returns the number released."""
-        grants = self._unreleased()
+        grants = self._core.grants()
         count = self._core.release_all()
         for grant in grants:
-            if grant._loss_reason() is None:
+            if not grant._released and not grant._is_lost:
                 grant._mark_released()
         return count
 
@@ -247,10 +247,10 @@ class Locks(GrantOwner):
         return self._core.force_release(key, delay)
 
 
-def adopt(kind: type[G], owner: GrantOwner, key: Key, token: int) -> G:
+def adopt(kind: type[G], owner: GrantOwner, user: int, key: Key, token: int) -> G:
     """Returns the grant object for a lock that ``owner`` has inherited."""
-    grant = kind(owner, key, DEFAULT_TTL, {})
-    grant._user, grant._token = grant._caller(), token
+    grant = kind(owner, key, DEFAULT_TTL, {}, user)
+    grant._token = token
     return grant
 
 
@@ -272,10 +272,6 @@ class BaseLock(_core.LockState, NonCopyable, Generic[G]):
         """The grant that ``release()`` would release, or ``None``. It carries the fencing token."""
         grant: G | None = self._releasable(self._caller())
         return grant
-
-    def _not_held(self) -> NotHolderError:
-        """Called by the core if there is no grant to release."""
-        return not_held(self._key)
 
     def _wait_limit(self, blocking: bool, timeout: Duration | None) -> Duration | None:
         """Validates the arguments of ``acquire`` like ``threading.Lock``; returns the timeout."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from tenure._locks.grant import BaseGrant, BaseNode, GrantOwner, grant_owners
+from tenure._locks.grant import BaseGrant, BaseNode, GrantOwner
 from tenure._runtime.threads import now
 from tenure.enums import LossReason
 
@@ -28,19 +28,11 @@ def stop_work(owner: GrantOwner, timeout: float, caller: int) -> None:
     blocks: list[BaseGrant] = []
     while True:
         # Repeated, because a waiter can enter its block when another block ends.
-        for grant in _held_grants(owner):
-            if grant._in_block and grant._user != caller:
-                grant._lost_event()._set_locally(LossReason.CLOSED)
+        for grant in (owner._open if isinstance(owner, BaseNode) else owner._core).grants():
+            is_held = not grant._released and not grant._is_lost
+            if is_held and grant._in_block and grant._user != caller:
+                grant._lose(LossReason.CLOSED)
                 blocks.append(grant)
         if now() >= deadline or not any(grant._pinned for grant in blocks):
             break
         time.sleep(_POLL_INTERVAL_S)
-
-
-def _held_grants(owner: GrantOwner) -> list[BaseGrant]:
-    """Returns the grants of a session, or those of a node and all its sessions."""
-    sessions = [owner]
-    if isinstance(owner, BaseNode):
-        sessions = [session for session in grant_owners() if session._node is owner]
-    grants = [grant for session in sessions for grant in session._unreleased()]
-    return [grant for grant in grants if grant._loss_reason() is None]

@@ -29,7 +29,7 @@ from tenure._runtime.sigterm import at_sigterm
 from tenure._runtime.threads import now, seconds
 from tenure.aio._grant import Grant
 from tenure.aio._locks import Lock, Locks
-from tenure.aio._threads import wait_for_event
+from tenure.aio._threads import current_task_owner, wait_for_event
 from tenure.aio._watch import LeaderWatch
 from tenure.errors import CancelledError, ClosedError, Error
 from tenure.types import DEFAULT_TTL, Duration, Key, Leader
@@ -95,7 +95,7 @@ class Leadership(NonCopyable):
         await self.grant.release()
 
     async def __aenter__(self) -> Self:
-        self.grant._enter_block()
+        self.grant._enter_block(current_task_owner())
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
@@ -193,7 +193,7 @@ class Election(NonCopyable):
         stop = asyncio.Event()
 
         async def run_work() -> None:
-            grant._enter_block()
+            grant._enter_block(current_task_owner())
             await work(Leadership(grant, lambda: stop.is_set() or is_stopping()))
 
         task, loss = asyncio.ensure_future(run_work()), asyncio.ensure_future(grant.lost.wait())

@@ -156,9 +156,6 @@ class Grant(BaseGrant):
 
     __slots__ = ()
 
-    def _caller(self) -> int:
-        return current_task_owner()
-
     @property
     def lost(self) -> Lost:  # type: ignore[override]
         """Event that is set when the lock is lost. Releasing the grant does not clear it."""
@@ -196,7 +193,7 @@ class Grant(BaseGrant):
                 core.annotate(self._key, self._token, metadata)
 
     async def __aenter__(self) -> Self:
-        self._enter_block()
+        self._enter_block(current_task_owner())
         return self
 
     async def __aexit__(
@@ -226,7 +223,7 @@ class Grant(BaseGrant):
         if self._released:
             return
         remaining = self.remaining
-        self._lost_event()._set_locally(self._loss_reason() or LossReason.CLOSED)
+        self._lose(LossReason.CLOSED)
         self._mark_released()
         if remaining <= 0:
             # The lock is lost, or its session has closed and left it to expire.
@@ -248,27 +245,21 @@ class Grant(BaseGrant):
 
 async def release(grant: BaseGrant) -> None:
     """Releases a grant. Once started, the release takes effect even if the caller is cancelled."""
-    if grant._released:
-        raise grant._already_released("release")
     if not grant._owner._node._may_block:
         grant._release()
         return
-    loss = grant._loss_reason()
-    # Set the flag before the first await, so that another task cannot release the grant a second
-    # time.
-    grant._released = True
+    was_lost = grant._begin_release()
     try:
         _, future = submit(grant._owner._core.submit_release, grant._key, grant._token)
         await future
     except asyncio.CancelledError:
         with contextlib.suppress(Error):
-            grant._finish_release(loss, None)
+            grant._finish_release(was_lost, None)
         raise
     except Error as error:
-        grant._released = False
-        grant._finish_release(loss, error)
+        grant._finish_release(was_lost, error)
     else:
-        grant._finish_release(loss, None)
+        grant._finish_release(was_lost, None)
 
 
 class Grants(tuple[Grant, ...]):
@@ -282,7 +273,7 @@ class Grants(tuple[Grant, ...]):
 
     async def __aenter__(self) -> Self:
         for grant in self:
-            grant._enter_block()
+            grant._enter_block(current_task_owner())
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:

@@ -223,7 +223,7 @@ class Locks(NonCopyable):
         Experimental: this API may change in any release.
         """
         inherited = await self._run(self._sync._core.inherited)
-        return Grants(adopt(Grant, self._sync, *held) for held in inherited)
+        return Grants(adopt(Grant, self._sync, current_task_owner(), *held) for held in inherited)
 
     async def release_all(self) -> int:
         """Releases all locks of this session except gate leases. Returns the number released.
@@ -297,7 +297,7 @@ class Lock(BaseLock[Grant]):
 
     async def __aenter__(self) -> Grant:
         grant = await self._acquire(self._timeout)
-        grant._in_block = True
+        grant._enter_block(grant._user)
         return grant
 
     async def __aexit__(self, *exc_info: Any) -> None:

@@ -30,7 +30,7 @@ from tenure._arguments.options import NodeOptions
 from tenure._arguments.settings import milliseconds, settings
 from tenure._base.typing import Self, Unpack
 from tenure._locks.election import Leadership
-from tenure._locks.grant import BaseGrant, GrantOwner, _roots, grant_owners
+from tenure._locks.grant import BaseGrant, GrantOwner, _roots
 from tenure._locks.lock import BaseLock
 from tenure._runtime.inbox import inbox
 from tenure._runtime.threads import now
@@ -94,9 +94,10 @@ def lose_lock(holder: node.Node | node.Session | aio.Node | aio.Session, key: Ke
         raise NotHolderError(f"cannot make anyone lose lock {key!r}: it is not held", key=key)
     grants = [
         grant
-        for other in grant_owners()
-        for grant in other._unreleased()
-        if grant.token in tokens and _share_ledger(other._node, owner._node)
+        for reference in inbox()._listeners.copy().values()
+        if isinstance(other := reference(), node.Node)
+        for grant in other._open.grants()
+        if grant.token in tokens and not grant._released and _share_ledger(other, owner._node)
     ]
     services = {
         root: token

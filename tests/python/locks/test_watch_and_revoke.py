@@ -300,6 +300,18 @@ def test_take_over_setting_controls_the_locks_of_a_crashed_node(tmp_path, mode):
         tenure.Node(take_over="keep")
 
 
+def test_grants_keep_their_reasons_after_the_session_has_forgotten_them():
+    """A session remembers its last 1,024 losses."""
+    events = []
+    with tenure.Node() as node, node.session("s", ttl=600) as session:
+        node.on_event(events.append)
+        grants = [session.acquire(f"k{number}", ttl=600) for number in range(1100)]
+        for grant in grants:
+            node.force_release(grant.key)
+        wait_until(lambda: sum(event.kind == "lost" for event in events) == len(grants))
+    assert {grant.lost.reason for grant in grants} == {"forced"}
+
+
 def test_loss_reports_its_reason(node):
     other = node.session("other")
     grant = other.acquire("c")
