@@ -87,7 +87,7 @@ class Controller:
         self._own_node = node is None
         self._deadline = 0.0  # no primary acknowledges a write after this time
         self._recorded_until = 0.0  # the store's record covers heartbeats until this time
-        self._chosen: Topology | None = None  # set from a promotion until its first lease
+        self._chosen: Topology | None = None  # set from a promotion until its primary is alive
         self._reported: set[str] = set()
         self._stop = threading.Event()
         self._threads = [
@@ -213,7 +213,6 @@ class Controller:
         try:
             ttl_ms = int(self.ttl * 1000)
             self._call(peer, connection, "CLUSTERX", "HEARTBEAT", peer.id, ttl_ms, version)
-            self._chosen = None
         except redis.ResponseError as error:
             code, _, text = str(error).partition(" ")
             is_alive = code not in ("DENIED", "NOTPRIMARY")
@@ -226,6 +225,8 @@ class Controller:
             connection.disconnect()
             return False
         self._deadline = max(self._deadline, time.monotonic() + self.ttl)
+        if is_alive:
+            self._chosen = None
         return is_alive
 
     # -- Leadership and failover: the only thread that uses the store
@@ -245,6 +246,7 @@ class Controller:
                 self._stop.wait(self.ttl / 50)
 
     def _lead(self, granter: tenure.Granter) -> None:
+        self._chosen = None
         # The previous leader may have had a longer TTL, or a store that has since been lost.
         stored = granter.issued_lease(LEASE_KEY)
         self._deadline = time.monotonic() + max(self.ttl, stored.remaining if stored else 0)

@@ -109,6 +109,7 @@ def test_restart_resumes_the_primary_without_closing_it(
     servers: list[Server], store: tenure.Node
 ) -> None:
     a = servers[0]
+    a.command("CLUSTERX", "SETNODEID", a.id)
     for _ in range(2):
         before = a.lease()["lease_grants"] + a.lease()["lease_renewals"]
         with Controller(addresses(servers), scaled(30), node=store):
@@ -190,6 +191,7 @@ def test_problem_that_no_failover_cures_is_reported(
     is_stale = "version" in problem
     a = start_server("a", [] if is_stale else ["gate.ttl_max_ms=200"])
     b = start_server("b", has_controller=True)
+    a.command("CLUSTERX", "SETNODEID", a.id)
     if is_stale:
         a.set_nodes(9, (a, "master"))
     log: list[str] = []
