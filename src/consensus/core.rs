@@ -30,7 +30,7 @@ use super::members::seeds::WaitingReason;
 use super::options::ConsensusOptions;
 use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
 use super::proposals::commit_demand::CommitDemand;
-use super::proposals::early_releases::{EarlyReleases, ReleaseOrigin};
+use super::proposals::early_releases::{EarlyReleases, ReleaseOrigin, Suspension};
 use super::proposals::queue::ProposalQueue;
 use super::proposals::stamper::Stamper;
 use super::runtime::now;
@@ -328,11 +328,14 @@ impl MemberCore {
 
     /// Lets the releases that have been acknowledged so far commit, before this member gives up its
     /// leadership. Waits for at most one election timeout, because their sessions repeat them.
-    pub async fn commit_releases(&self) {
+    /// Keep the result until the leadership has ended.
+    pub async fn commit_releases(&self) -> Suspension {
+        let suspension = self.early_releases.suspend();
         let releases = self.early_releases.pending();
         self.queue.end_hold();
         let applied = self.early_releases.wait_for(&releases);
         _ = tokio::time::timeout(self.options.timing.election_max, applied).await;
+        suspension
     }
 
     /// On the leader: records that a heartbeat was sent, and returns when the next one is due.

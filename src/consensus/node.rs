@@ -405,7 +405,7 @@ impl Consensus {
                         let timekeeping = TimingCriticalGuard::enter();
                         drop(stopped.await);
                         drop(timekeeping);
-                        running.core.commit_releases().await;
+                        let _suspension = running.core.commit_releases().await;
                         running.stop(&Code::Closed.into()).await;
                     }
                 }

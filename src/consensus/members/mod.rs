@@ -645,7 +645,7 @@ async fn transfer_leadership(core: &Arc<MemberCore>, to: Option<&MemberIdentity>
         return super::transport::serve::read_index(core).await.map(drop);
     }
     let (to, raft) = (wait_for_successor(core, to).await?, core.raft()?);
-    core.commit_releases().await;
+    let _suspension = core.commit_releases().await;
     raft.trigger().transfer_leader(to).await.map_err(fatal)?;
     let limit = core.options.timing.election_max * 5 + core.links.append_latency(to) * 3;
     let has_stepped_down = |role| !matches!(role, RaftRole::Leader { .. });

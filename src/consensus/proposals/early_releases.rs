@@ -15,6 +15,7 @@
 //!   [`crate::consensus::transport::serve::read_index`].
 //! - A release that has arrived over a connection may be held for up to 2 ms; see [`super::queue`].
 //!   A read, a transfer of leadership and a stop end the hold.
+//! - A leader that is giving up its role acknowledges no release early, because it would be lost.
 //! - Only the first release of a grant is acknowledged early. A duplicate goes through the log.
 
 use std::collections::BTreeSet;
@@ -37,9 +38,19 @@ pub(crate) enum ReleaseOrigin {
 /// Fencing tokens of the releases that are acknowledged but neither applied nor lost yet.
 #[derive(Default)]
 pub(crate) struct EarlyReleases {
-    tokens: Mutex<BTreeSet<Token>>,
+    state: Mutex<State>,
     completed: Notify,
 }
+
+#[derive(Default)]
+struct State {
+    tokens: BTreeSet<Token>,
+    suspensions: usize,
+}
+
+/// For as long as this exists, no release is acknowledged early.
+#[must_use]
+pub(crate) struct Suspension(Arc<EarlyReleases>);
 
 /// Guard for one pending release. Dropped when the release is applied or lost.
 pub(crate) struct EarlyRelease {
@@ -50,15 +61,21 @@ pub(crate) struct EarlyRelease {
 impl EarlyReleases {
     /// Registers the release of a grant. Returns `None` if a release of that grant is already
     /// pending: the duplicate must go through the log to report that the session no longer holds
-    /// the lock.
+    /// the lock. Also returns `None` during a [`Suspension`].
     pub fn register(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
-        let is_new = lock(&self.tokens).insert(token);
+        let mut state = lock(&self.state);
+        let is_new = state.suspensions == 0 && state.tokens.insert(token);
         is_new.then(|| EarlyRelease { releases: self.clone(), token })
+    }
+
+    pub fn suspend(self: &Arc<EarlyReleases>) -> Suspension {
+        lock(&self.state).suspensions += 1;
+        Suspension(self.clone())
     }
 
     /// Returns the tokens of the pending releases.
     pub fn pending(&self) -> Vec<Token> {
-        lock(&self.tokens).iter().copied().collect()
+        lock(&self.state).tokens.iter().copied().collect()
     }
 
     /// Waits until these releases are applied or lost.
@@ -67,7 +84,7 @@ impl EarlyReleases {
             let mut completed = std::pin::pin!(self.completed.notified());
             // Register before checking, so that no notification is missed.
             completed.as_mut().enable();
-            if releases.iter().all(|token| !lock(&self.tokens).contains(token)) {
+            if releases.iter().all(|token| !lock(&self.state).tokens.contains(token)) {
                 return;
             }
             completed.await;
@@ -75,9 +92,15 @@ impl EarlyReleases {
     }
 }
 
+impl Drop for Suspension {
+    fn drop(&mut self) {
+        lock(&self.0.state).suspensions -= 1;
+    }
+}
+
 impl Drop for EarlyRelease {
     fn drop(&mut self) {
-        lock(&self.releases.tokens).remove(&self.token);
+        lock(&self.releases.state).tokens.remove(&self.token);
         self.releases.completed.notify_waiters();
     }
 }

@@ -205,3 +205,22 @@ async fn release_is_held_only_while_nothing_waits_for_it() {
         tokio::join!(disturb, observe);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn release_during_a_transfer_of_leadership_is_not_lost() {
+    let rig = ClusterRig::start(3, 47).await;
+    let session = rig.open_session(0, 600_000).await;
+    for delay_us in (0..4_000).step_by(250) {
+        let (old, name) = (rig.leader().await, format!("k{delay_us}"));
+        let token = rig.acquire(old, session, &name).await.unwrap();
+        rig.converge().await;
+        let transfer =
+            tokio::spawn(admin(rig.core(old).clone(), AdminCommand::TransferLeader(None)));
+        tokio::time::sleep(Duration::from_micros(delay_us)).await;
+        let released = release_early(&rig, old, session, key(&name), token).await;
+        transfer.await.unwrap().unwrap();
+        if released == Ok(Outcome::Released) {
+            assert_eq!(rig.holder(rig.leader().await, &name).await.unwrap(), None);
+        }
+    }
+}
