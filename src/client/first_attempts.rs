@@ -9,16 +9,18 @@
 //!   to a task on the link's thread, as is one that is overdue. That task retries and hedges; see
 //!   [`super::dispatch`]. Events are also handled only there.
 //!
-//! # Renewals never depend on a borrower
+//! # No request waits for another thread's loan
 //!
-//! The link's thread sends every renewal, and recalls the loan when it does. No loan starts until
-//! the renewal is answered or overdue. A borrower runs no callback of the host, and signal handlers
-//! run only while it holds nothing that cannot be recalled. If the system stops it while it has the
-//! connection's driver, the renewal is hedged to another member, as on any silent connection.
+//! The host may have given a borrower a low priority. So a thread takes a loan only for a request
+//! that it has sent itself, while no other is in flight, and the next request recalls the loan. A
+//! borrower runs no callback of the host, and signal handlers run only while it holds nothing that
+//! cannot be recalled. If the system stops it while it has the connection's driver, the next
+//! request is hedged to another member, as on any silent connection.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, MutexGuard};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -32,7 +34,7 @@ use crate::base::Result;
 use crate::base::process::BlockedSignals;
 use crate::base::response_reader::ResponseReader;
 use crate::base::sync::lock;
-use crate::ledger::{Op, Outcome};
+use crate::ledger::Outcome;
 use crate::net::{Call, CallOptions, Connection, ConnectionClass, InputWatch};
 
 /// When a first attempt is handed to a task. This is shorter than any hedge delay.
@@ -47,6 +49,7 @@ struct FirstAttempt {
     target: TargetId,
     call: Call,
     overdue_at: Instant,
+    sender: ThreadId,
 }
 
 /// The first attempts that have not been answered, oldest first.
@@ -70,10 +73,6 @@ impl FirstAttempts {
     }
 }
 
-fn is_renewal(batch: &[PendingOperation]) -> bool {
-    batch[0].request.op == Op::RenewSession
-}
-
 /// Returns whether any thread may complete the batch with this response. These outcomes leave
 /// nothing to retry, and neither open a session nor start a wait.
 fn is_plain(batch: &[PendingOperation], response: &ClientResponse) -> bool {
@@ -94,6 +93,7 @@ impl RequestDispatcher {
     ) {
         let Some(deadline) = batch.iter().map(|pending| pending.deadline).min() else { return };
         queue.in_flight += batch.len();
+        queue.first_attempts.recall_loan();
         let Some((target, call)) = self.queue_call(&batch) else {
             drop(queue);
             let dispatcher = self.clone();
@@ -104,15 +104,13 @@ impl RequestDispatcher {
         };
         batch.iter_mut().for_each(|pending| pending.attempts += 1);
         let (sent, connection) = (&mut queue.first_attempts, call.connection().clone());
-        if is_renewal(&batch) {
-            sent.recall_loan();
-        }
         let overdue_at = deadline.min(call.sent_at() + OVERDUE_AFTER);
         if sent.timer.is_none_or(|at| overdue_at < at) {
             sent.timer = Some(overdue_at);
             self.timer_changed.notify_one();
         }
-        sent.attempts.push_back(FirstAttempt { batch, slot, target, call, overdue_at });
+        let sender = thread::current().id();
+        sent.attempts.push_back(FirstAttempt { batch, slot, target, call, overdue_at, sender });
         drop(queue);
         connection.flush();
     }
@@ -210,11 +208,14 @@ impl RequestDispatcher {
 
     /// Starts a loan of the input on which a response is due, if that is allowed.
     pub fn lend_input(&self) -> Option<Loan<'_>> {
-        let sent = &mut self.queue().first_attempts;
-        if sent.loan.is_some() || sent.attempts.iter().any(|attempt| is_renewal(&attempt.batch)) {
+        let mut queue = self.queue();
+        let is_alone = queue.in_flight == 1 && queue.waiting.is_empty();
+        let sent = &mut queue.first_attempts;
+        let attempt = sent.attempts.back().filter(|_| is_alone && sent.loan.is_none())?;
+        if attempt.sender != thread::current().id() {
             return None;
         }
-        let connection = sent.attempts.back()?.call.connection().clone();
+        let connection = attempt.call.connection().clone();
         let input = sent.loan.insert(connection.input_watch()?).clone();
         Some(Loan { dispatcher: self, connection, input })
     }

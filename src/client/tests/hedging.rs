@@ -138,18 +138,28 @@ async fn retries_have_jitter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopped_borrower_delays_no_renewal() {
-    let commit_time = Duration::from_millis(20);
-    let rig = Rig::start(commit_time).await;
-    let _operation = rig.send(Op::Tick);
-    let loan = rig.client.lend_input().unwrap();
-    loan.input.divert();
-    let start = now();
-    rig.renew().await.unwrap();
-    assert!(start.elapsed() < commit_time * 3 / 2, "{:?}", start.elapsed());
-    drop(loan);
-    let (_renewal, _operation) = (rig.send(Op::RenewSession), rig.send(Op::Tick));
-    assert!(rig.client.lend_input().is_none(), "a borrower could hold up the renewal's response");
+async fn stopped_borrower_delays_no_other_request() {
+    for other in [Op::RenewSession, Op::Tick] {
+        let commit_time = Duration::from_millis(20);
+        let rig = Rig::start(commit_time).await;
+        let _operation = rig.send(Op::Tick);
+        let loan = rig.client.lend_input().unwrap();
+        loan.input.divert();
+        let start = now();
+        rig.send(other.clone()).await.unwrap().unwrap();
+        assert!(start.elapsed() < commit_time * 3 / 2, "{:?}", start.elapsed());
+        drop(loan);
+        let (_other, _operation) = (rig.send(other), rig.send(Op::Tick));
+        assert!(rig.client.lend_input().is_none(), "a borrower could hold up the other response");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_sender_of_a_request_borrows_for_it() {
+    let rig = Rig::start(Duration::from_millis(20)).await;
+    let (_operation, client) = (rig.send(Op::Tick), rig.client.clone());
+    assert!(std::thread::spawn(move || client.lend_input().is_none()).join().unwrap());
+    assert!(rig.client.lend_input().is_some());
 }
 
 #[tokio::test(start_paused = true)]
