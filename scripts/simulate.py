@@ -43,7 +43,7 @@ class Simulator:
 # Most defects were found by the first two, which get half of the time. The longest start first.
 SIMULATORS = {
     "groups": Simulator(
-        "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 17
+        "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 18
     ),
     "orchestrator": Simulator(
         "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 11
@@ -66,6 +66,11 @@ SIMULATORS = {
     "clock-drift": Simulator("sim::runs::unbounded_clock_drift", 10),
     "restarts": Simulator("sim::runs::single_member_restarts_faster_than_leases_expire", 50),
     "sessions": Simulator("sim::sessions::holders_keep_what_they_were_promised", 2_000),
+    "holder": Simulator(
+        "node::session::holder::tests::random::"
+        "holders_keep_their_promises_whatever_the_order_of_inputs",
+        5_000,
+    ),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions", 500),
     "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported", 400, 2),
 }

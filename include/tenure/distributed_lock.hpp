@@ -4,7 +4,6 @@
 #define TENURE_DISTRIBUTED_LOCK_HPP
 
 #include <algorithm>
-#include <deque>
 #include <map>
 #include <mutex>
 #include <thread>
@@ -45,15 +44,16 @@ namespace detail {
 
 // Implements the interface on a session. Fencing tokens keep a late release from freeing another
 // holder's lock.
-//
-// A release during the minimum hold only shortens the grant, so that the ledger ends the hold
-// whatever becomes of this process. To take the key again, this node renews that grant, which
-// leaves no gap for another node.
 class SessionLock : public DistributedLock {
  public:
   ~SessionLock() override {
-    for (const auto& [key, grants] : grants_) release_later(key, grants.back());
-    if (releaser_.joinable()) releaser_.join();
+    for (const auto& [key, grants] : grants_) {
+      const ThreadGrant& grant = grants.back();
+      if (Clock::now() < grant.hold_end)
+        (void)release_after_hold(key, grant, /*wait=*/false);
+      else
+        tenure_session_release_later(session_.get(), bytes(key), grant.token);
+    }
   }
 
   /// Acquires the lock and never renews it. Returns false if the lock is held, and after an error,
@@ -73,12 +73,13 @@ class SessionLock : public DistributedLock {
         report("tryAcquire", key, token.error());
       return false;
     }
-    const auto hold_end = Clock::now() + std::clamp(min_hold, milliseconds::zero(), ttl);
+    const auto hold_end =
+        std::min(Clock::now() + std::clamp(min_hold, milliseconds::zero(), ttl), requested + ttl);
     const std::lock_guard<std::mutex> lock(mutex_);
     auto& grants = grants_[key];
     if (const auto own = find_own(grants); own != grants.end()) grants.erase(own);
     if (grants.size() == grants_per_key) grants.erase(grants.begin());
-    grants.push_back({std::this_thread::get_id(), *token, hold_end, requested + ttl});
+    grants.push_back({std::this_thread::get_id(), *token, hold_end});
     return true;
   }
 
@@ -89,12 +90,11 @@ class SessionLock : public DistributedLock {
     const auto grant = take_grant(key);
     if (!grant) return;
     const bool is_early = Clock::now() < grant->hold_end;
-    const auto done = is_early ? shorten(key, *grant) : session_.release(key, grant->token);
-    if (done && is_early) keep(key, *grant);
-    // NotHolder means that the lock has expired. After other errors, retry in the background.
-    if (done || done.error().status() == Status::NotHolder) return;
-    report("release", key, done.error());
-    release_later(key, *grant);
+    const auto done = is_early ? release_after_hold(key, *grant, /*wait=*/true)
+                               : session_.release(key, grant->token);
+    if (is_early) keep(key, *grant);
+    // NotHolder means that the lock has expired. After an outage, the library retries by itself.
+    if (!done && done.error().status() != Status::NotHolder) report("release", key, done.error());
   }
 
   /// Returns the holder, or an empty string if the lock is free or the query fails. See
@@ -122,13 +122,12 @@ class SessionLock : public DistributedLock {
   struct ThreadGrant {
     std::thread::id thread;
     uint64_t token;
-    Clock::time_point hold_end, ttl_end;
+    Clock::time_point hold_end;
   };
   // Oldest first. All but the last have expired.
   using ThreadGrants = std::vector<ThreadGrant>;
   // Bounds the memory of a host that lets its locks expire instead of releasing them.
   static constexpr size_t grants_per_key = 64;
-  static constexpr milliseconds min_ttl{100};
 
   static ThreadGrants::iterator find_own(ThreadGrants& grants) {
     const auto is_own = [](const ThreadGrant& g) { return g.thread == std::this_thread::get_id(); };
@@ -162,23 +161,16 @@ class SessionLock : public DistributedLock {
     const auto kept = kept_.extract(key);
     return kept ? std::optional(kept.mapped()) : std::nullopt;
   }
-  Result<void> renew(const std::string& key, uint64_t token, milliseconds ttl) {
-    return call(tenure_session_renew, session_.get(), key, token, ttl, nullptr);
-  }
 
   Result<uint64_t> acquire(const std::string& key, milliseconds ttl) {
-    if (auto kept = take_kept(key); kept && Clock::now() < kept->hold_end) {
-      const auto renewed = renew(key, kept->token, ttl);
+    // Renewing a grant whose hold continues leaves no gap for another node.
+    if (const auto kept = take_kept(key); kept && Clock::now() < kept->hold_end) {
+      const auto renewed =
+          call(tenure_session_renew, session_.get(), key, kept->token, ttl, nullptr);
       if (renewed) return kept->token;
-      const Error& error = renewed.error();
-      if (error.status() != Status::NotHolder) {
-        if (error.maybe_applied()) {
-          kept->ttl_end = Clock::time_point::max();
-          release_later(key, *kept);
-        } else {
-          keep(key, *kept);
-        }
-        return error;
+      if (renewed.error().status() != Status::NotHolder) {
+        keep(key, *kept);
+        return renewed.error();
       }
     }
     LockOptions options;
@@ -189,39 +181,10 @@ class SessionLock : public DistributedLock {
     return grant->detach();
   }
 
-  // Makes the grant expire at the end of its hold, unless it expires by then anyway.
-  Result<void> shorten(const std::string& key, const ThreadGrant& grant) {
-    const Clock::time_point now = Clock::now();
-    const milliseconds rest =
-        std::max(std::chrono::ceil<milliseconds>(grant.hold_end - now), min_ttl);
-    return now + rest < grant.ttl_end ? renew(key, grant.token, rest) : Result<void>();
-  }
-  // The grant is never taken again, because a request that has failed may still reach the ledger.
-  void release_later(const std::string& key, const ThreadGrant& grant) {
-    if (Clock::now() >= grant.hold_end)
-      return tenure_session_release_later(session_.get(), bytes(key), grant.token);
-    const std::lock_guard<std::mutex> lock(mutex_);
-    unreleased_.emplace_back(key, grant);
-    if (unreleased_.size() > 1) return;
-    if (releaser_.joinable()) releaser_.join();
-    releaser_ = std::thread([this] {
-      for (std::unique_lock<std::mutex> queue(mutex_); !unreleased_.empty();) {
-        const auto next = unreleased_.front();
-        queue.unlock();
-        shorten_or_release(next.first, next.second);
-        queue.lock();
-        unreleased_.pop_front();
-      }
-    });
-  }
-  // Retries until the hold has ended. From then on, the library can retry a plain release.
-  void shorten_or_release(const std::string& key, const ThreadGrant& grant) {
-    for (; Clock::now() < grant.hold_end; std::this_thread::sleep_for(min_ttl)) {
-      const auto done = shorten(key, grant);
-      if (done) return;
-      if (!done.error().retriable() && !done.error().maybe_applied()) break;
-    }
-    tenure_session_release_later(session_.get(), bytes(key), grant.token);
+  Result<void> release_after_hold(const std::string& key, const ThreadGrant& grant, bool wait) {
+    const auto rest = std::chrono::ceil<milliseconds>(grant.hold_end - Clock::now());
+    return call(tenure_session_release_after, session_.get(), key, grant.token,
+                std::max(rest, milliseconds::zero()), wait);
   }
 
   static std::optional<Error>& last_error() {
@@ -242,9 +205,6 @@ class SessionLock : public DistributedLock {
   std::map<std::string, ThreadGrants> grants_;
   std::map<std::string, ThreadGrant> kept_;
   size_t kept_after_sweep_ = 0;
-  // The thread runs for as long as the queue has an entry.
-  std::deque<std::pair<std::string, ThreadGrant>> unreleased_;
-  std::thread releaser_;
 };
 
 }  // namespace detail
@@ -295,9 +255,9 @@ class ClusterLock final : public detail::SessionLock {
   /// @param in_memory Unless this is `Allow`, an in-memory node is Status::InvalidArgument.
   static Result<std::unique_ptr<ClusterLock>> open(const Node& node, std::string name,
                                                    InMemory in_memory = InMemory::Reject) {
-    const auto status = node.status();
-    if (!status) return status.error();
-    if (in_memory == InMemory::Reject && status->find(R"("engine":"memory")") != status->npos) {
+    const auto engine = node.setting("engine");
+    if (!engine) return engine.error();
+    if (*engine == "memory" && in_memory == InMemory::Reject) {
       return Error(Status::InvalidArgument,
                    "cannot open a ClusterLock: the node is in memory, so its locks are private to "
                    "this process; use tenure::connect(), or InProcessLock within one process");

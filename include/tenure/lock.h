@@ -319,6 +319,32 @@ int32_t tenure_session_release(tenure_session session,
                                tenure_error *err);
 
 /**
+ * Gives up a manually renewed grant now, but keeps its lock from others for `delay_ms`. If the
+ * process ends sooner, the lock expires just after that time, or earlier with its session. Until
+ * then, tenure_session_renew() takes the grant back, and tenure_session_release() frees it. A
+ * nested acquisition is only undone.
+ *
+ * @param session Session handle.
+ * @param key Lock key, 1 to 1024 bytes.
+ * @param token Fencing token of the grant.
+ * @param delay_ms Time until the release, in ms; at most 172800000.
+ * @param wait Whether to wait until the ledger knows that time. Otherwise the call does not block,
+ *   and reports only invalid arguments and a session that is not open.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_NOT_HOLDER if the grant is lost; #TENURE_ERR_INVALID_ARGUMENT if the library
+ *   renews the grant; #TENURE_ERR_UNAVAILABLE, after which the library retries until the session
+ *   is closed. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+ *   a callback only on an in-memory node.
+ */
+int32_t tenure_session_release_after(tenure_session session,
+                                     tenure_bytes key,
+                                     uint64_t token,
+                                     uint64_t delay_ms,
+                                     bool wait,
+                                     tenure_error *err);
+
+/**
  * Starts tenure_session_release() without blocking.
  *
  * @param session Session handle.

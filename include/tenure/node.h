@@ -438,7 +438,8 @@ int32_t tenure_node_id(struct tenure_node node,
  * tenure_node_open() can use this to check, for example, that `connect` is set.
  *
  * @param node Node handle.
- * @param name Name of the setting.
+ * @param name Name of the setting. `engine`, which cannot be set, gives the field of that name in
+ *   tenure_node_status(), such as `memory`.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.

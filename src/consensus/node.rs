@@ -459,14 +459,6 @@ impl Consensus {
         self.core.submit_early(&from, ReleaseOrigin::Local, request, done);
     }
 
-    /// Runs `body` on the consensus thread after `delay`, unless the member closes first.
-    pub fn run_after(&self, delay: Duration, body: impl FnOnce() + Send + 'static) {
-        drop(spawn_on(&self.runtime, async move {
-            tokio::time::sleep(delay).await;
-            body();
-        }));
-    }
-
     /// Performs a linearizable query, which observes every operation that any member acknowledged
     /// before this call. Blocks.
     ///

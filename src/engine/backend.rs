@@ -308,7 +308,7 @@ impl Engine {
         receipt: Receipt,
         done: Completion,
     ) {
-        if wait_params(request).is_some() {
+        if wait_id(request).is_some() {
             return self.submit_wait(request, receipt, exactly_once(done));
         }
         let done = move |result| {
@@ -333,16 +333,6 @@ impl Engine {
             });
         }
         result.map_or_else(|| receive(receiver), Ok)
-    }
-
-    /// Like [`Engine::execute_op`], for a caller that holds no mutex.
-    pub(crate) fn execute_for_host(&self, session: SessionId, op: Op) -> Result<Outcome> {
-        if self.response_reader().is_none() {
-            return self.execute_op(session, op);
-        }
-        let (sender, receiver) = mpsc::sync_channel(1);
-        self.submit_op(session, op, Box::new(move |outcome| drop(sender.send(outcome))));
-        self.receive(&receiver)?
     }
 
     /// Non-blocking form of [`Engine::execute_op`].
@@ -391,12 +381,12 @@ impl Engine {
     }
 }
 
-/// If the operation can wait for a lock, returns its ID and its maximum wait in ms.
-pub(super) fn wait_params(request: &Request) -> Option<(SessionRequestId, u64)> {
+/// Returns the ID of a request that can wait for a lock.
+pub(super) fn wait_id(request: &Request) -> Option<SessionRequestId> {
     match &request.op {
-        Op::Acquire { wait_ms: Some(wait), req, .. }
-        | Op::AcquireAll { wait_ms: Some(wait), req, .. } => {
-            Some((SessionRequestId { session: request.session, req: *req }, *wait))
+        Op::Acquire { wait_ms: Some(_), req, .. }
+        | Op::AcquireAll { wait_ms: Some(_), req, .. } => {
+            Some(SessionRequestId { session: request.session, req: *req })
         }
         _ => None,
     }

@@ -19,8 +19,8 @@
 //!    lock with the next fencing token, or queues the request if that may wait.
 //! 4. The session counts the TTL from the send time, so its deadline precedes the ledger's
 //!    (`node::session::grants`). The keeper thread renews all of its grants with one request.
-//! 5. If the outcome is unknown, the session cancels the request (`node::session::in_doubt`). It
-//!    also releases any grant that no caller owns (`node::session::orphans`).
+//! 5. If the outcome is unknown, the session cancels the request (`node::session::holder`). It
+//!    also releases any grant that no caller owns.
 
 mod backend;
 #[cfg(feature = "cluster")]

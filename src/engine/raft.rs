@@ -35,7 +35,7 @@ use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
 use crate::store::{ClockMarkFile, DataDir, RedbState, StaleMarker, StateStore, SyncTimes, Wal};
 
-use super::backend::{Receipt, wait_params};
+use super::backend::{Receipt, wait_id};
 use super::delivery::OutcomeDelivery;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
@@ -248,7 +248,6 @@ pub struct RaftEngine {
     consensus: Arc<Consensus>,
     core: Arc<RaftEngineCore>,
     kind: EngineKind,
-    timeout: Duration,
     sync_times: Arc<SyncTimes>,
     cluster: String,
     peer_network: Arc<OnceLock<Arc<PeerNetwork>>>,
@@ -275,12 +274,6 @@ fn stored_incarnation(state: &RedbState) -> Result<u128> {
              16 bytes long",
         )),
     }
-}
-
-/// Returns the error for a wait whose result did not arrive in time.
-pub(super) fn wait_result_timeout() -> Error {
-    let reason = "outcome unknown: the cluster did not report the result of the wait in time";
-    Error::new(Status::Unavailable, reason)
 }
 
 impl LedgerReader for RaftEngine {
@@ -448,7 +441,6 @@ impl RaftEngine {
             consensus,
             core,
             kind,
-            timeout,
             sync_times,
             cluster,
             peer_network: network_cell,
@@ -524,7 +516,7 @@ impl RaftEngine {
         let access = ClientAccess::new(Arc::default(), usize::MAX, clock.clone());
         let core = RaftEngineCore::new(sink, &state, access, None);
         let transport = connect(Arc::new(core.clients.clone()), stored_incarnation(&state)?).await;
-        let (timeout, observer) = (options.timeout, core.clone());
+        let observer = core.clone();
         let parts = ConsensusParts {
             log: Box::new(log),
             state,
@@ -541,7 +533,6 @@ impl RaftEngine {
             consensus: Arc::new(consensus),
             core,
             kind: EngineKind::Member,
-            timeout,
             sync_times,
             cluster: "sim".to_owned(),
             peer_network: Arc::default(),
@@ -618,7 +609,7 @@ impl Backend for RaftEngine {
             return self.consensus.submit(audited, done);
         }
         match &request.op {
-            _ if wait_params(request).is_some() => self.submit_wait(request, Box::new(()), done),
+            _ if wait_id(request).is_some() => self.submit_wait(request, Box::new(()), done),
             // A release without a sequence number may be acknowledged before it commits, because
             // the session later checks that the lock was freed. A release with a sequence number
             // may be retried by another process, which could exit before it makes that check. Such
@@ -631,25 +622,19 @@ impl Backend for RaftEngine {
     }
 
     fn submit_wait(&self, request: &Request, receipt: Receipt, done: Completion) {
-        let Some((op, wait_ms)) = wait_params(request) else { return self.submit(request, done) };
+        let Some(op) = wait_id(request) else { return self.submit(request, done) };
         // Park before submitting: the event that completes the wait may arrive before the response.
         self.core.delivery.park(op, done);
         if let Some(reason) = self.core.stop_error() {
             return self.core.complete(op, Err(reason));
         }
-        let (core, consensus) = (self.core.clone(), Arc::downgrade(&self.consensus));
-        let timeout = Duration::from_millis(wait_ms).saturating_add(self.timeout);
+        let core = self.core.clone();
         self.consensus.submit(
             request.clone(),
             Box::new(move |result| {
                 let _receipt = receipt;
                 if !matches!(result, Ok(Outcome::Queued { .. })) {
-                    return core.complete(op, result);
-                }
-                if let Some(consensus) = consensus.upgrade().filter(|_| wait_ms != u64::MAX) {
-                    // Fallback in case the result never arrives, for example without a quorum.
-                    consensus
-                        .run_after(timeout, move || core.complete(op, Err(wait_result_timeout())));
+                    core.complete(op, result);
                 }
             }),
         );

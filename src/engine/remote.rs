@@ -25,9 +25,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
-use super::backend::{GRANTS_PER_QUERY, Receipt, wait_params};
+use super::backend::{GRANTS_PER_QUERY, Receipt, wait_id};
 use super::delivery::OutcomeDelivery;
-use super::raft::wait_result_timeout;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
     QueryCompletion, SessionRequestId,
@@ -447,7 +446,6 @@ pub struct ClientEngine {
     reader: Arc<dyn ResponseReader>,
     core: Arc<ClientEngineCore>,
     cluster: String,
-    timeout: Duration,
 }
 
 impl std::fmt::Debug for ClientEngine {
@@ -491,7 +489,7 @@ impl ClientEngine {
     /// # Errors
     /// Same as [`ClusterLink::open`].
     pub fn open(options: ClusterLinkOptions, sink: Arc<dyn EventSink>) -> Result<ClientEngine> {
-        let (timeout, cluster) = (options.timeout, options.cluster.clone());
+        let cluster = options.cluster.clone();
         let core = Arc::new(ClientEngineCore {
             delivery: OutcomeDelivery::new(sink),
             state: Mutex::default(),
@@ -505,7 +503,7 @@ impl ClientEngine {
                 core.reconcile_watch(pattern.clone());
             }
         }));
-        Ok(ClientEngine { reader: link.response_reader(), link, core, cluster, timeout })
+        Ok(ClientEngine { reader: link.response_reader(), link, core, cluster })
     }
 
     /// Returns the cluster's name.
@@ -597,7 +595,7 @@ impl Backend for ClientEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
-        if wait_params(request).is_some() {
+        if wait_id(request).is_some() {
             return self.submit_wait(request, Box::new(()), done);
         }
         let core = self.core.clone();
@@ -612,21 +610,16 @@ impl Backend for ClientEngine {
     }
 
     fn submit_wait(&self, request: &Request, receipt: Receipt, done: Completion) {
-        let Some((op, wait_ms)) = wait_params(request) else { return self.submit(request, done) };
+        let Some(op) = wait_id(request) else { return self.submit(request, done) };
         let core = self.core.clone();
         core.delivery.park(op, done);
         core.state().unanswered.insert(op, request.clone());
         let connection_count = core.state().connection_count;
-        let timeout = Duration::from_millis(wait_ms).saturating_add(self.timeout);
         self.link.submit(
             request.clone(),
             Box::new(move |request, result| {
-                let waits = wait_ms != u64::MAX && matches!(result, Ok(Outcome::Queued { .. }));
                 core.on_acquire_response(op, request, result, connection_count);
                 drop(receipt);
-                if let Some(link) = core.link.get().and_then(Weak::upgrade).filter(|_| waits) {
-                    link.after(timeout, move || core.complete(op, Err(wait_result_timeout())));
-                }
             }),
         );
     }

@@ -3,7 +3,9 @@
 use crate::base::codec::{Decode, Encode};
 
 /// The sharing mode of a lock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, serde::Serialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum LockMode {
     /// A single holder.

@@ -106,7 +106,7 @@ impl NodeCore {
         takeover: Option<Takeover>,
     ) -> Result<Session> {
         let state = self.new_session(name, ttl_ms, takeover);
-        state.open()?;
+        state.open(takeover)?;
         Ok(self.register_session(state))
     }
 
@@ -153,16 +153,16 @@ impl NodeCore {
             gate.poison();
         }
         tracing::error!(node = %self.context.id, reason, "the node is poisoned");
+        self.end_waits();
         for state in self.session_list() {
             state.handle_termination(state.id(), LossReason::Poisoned);
         }
-        self.end_waits();
         self.context.emit(Event::Poisoned { message: reason.to_owned() });
     }
 
-    /// Fails the waits for locks of a node that is closed or poisoned.
+    /// Fails the waits for locks of a node that is closing or poisoned.
     pub(super) fn end_waits(&self) {
-        self.session_list().into_iter().for_each(|state| Session::new(state).end_waits());
+        self.session_list().iter().for_each(SessionState::end_waits);
     }
 
     /// Checks each grant against this node's copy of the ledger and reports the grants that are
@@ -222,11 +222,11 @@ impl NodeCore {
 }
 
 impl SessionObserver for NodeCore {
-    fn session_opened(&self, session: &Arc<SessionState>) {
+    fn session_opened(&self, id: SessionId, session: &Arc<SessionState>) {
         self.open_sessions
             .write()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(session.id().0, session.clone());
+            .insert(id.0, session.clone());
     }
 
     fn session_ended(&self, id: SessionId) {

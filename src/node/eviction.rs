@@ -30,6 +30,13 @@ fn read_bounds(engine: &Engine) -> Result<Option<LastIssued>> {
     }
 }
 
+pub(super) fn force_release_op(key: Key, max_token: Option<Token>, delay_ms: u32) -> Op {
+    match max_token {
+        Some(max_token) => Op::ForceReleaseUpTo { key, max_token, delay_ms },
+        None => Op::ForceRelease { key, token: None, delay_ms: Some(delay_ms) },
+    }
+}
+
 /// The holders that a lock had when a command began.
 pub(crate) struct CurrentHolders<'a> {
     engine: &'a Engine,
@@ -56,11 +63,7 @@ impl<'a> CurrentHolders<'a> {
 
     /// Ends their grants. Returns false if none of them still held the lock.
     pub(crate) fn force_release(&self, delay_ms: u32) -> Result<bool> {
-        let key = self.key.clone();
-        let op = match self.max_token {
-            Some(max_token) => Op::ForceReleaseUpTo { key, max_token, delay_ms },
-            None => Op::ForceRelease { key, token: None, delay_ms: Some(delay_ms) },
-        };
+        let op = force_release_op(self.key.clone(), self.max_token, delay_ms);
         match self.engine.execute_op(SessionId(0), op)? {
             Outcome::ReleasedMany { count } => Ok(count > 0),
             other => Err(unexpected(other)),

@@ -758,7 +758,7 @@ fn close_sessions(core: &NodeCore, deadline: &wake::Deadline) -> bool {
     let pending = Arc::new(AtomicUsize::new(sessions.len()));
     // Cancel all waiting lock requests first. Otherwise closing one session could grant its locks
     // to another session that is also about to close.
-    sessions.iter().for_each(|s| s.cancel_all());
+    core.end_waits();
     for state in &sessions {
         let pending = pending.clone();
         Session::new(state.clone())

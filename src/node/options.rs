@@ -16,7 +16,7 @@ pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(3600);
 pub const METADATA_MAX: usize = 1024;
 
 /// Renewal mode of a grant.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Renew {
     /// The node renews the grant for as long as the process runs. One session renewal covers all

@@ -2,7 +2,7 @@
 //! and the VM generation ID.
 //!
 //! In a takeover, a restarted process presents the stored secret to the ledger, and so replaces its
-//! predecessor's session without waiting for it to expire (see `session::takeover`).
+//! predecessor's session without waiting for it to expire (see `session::holder`).
 //!
 //! A gate's stored epoch is the highest epoch that the gate has seen. It lets the gate reject older
 //! epochs even after a restart. The hypervisor changes the *VM generation ID* when it restores or

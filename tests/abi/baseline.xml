@@ -141,6 +141,7 @@
     <elf-symbol name='abi_tenure_session_loss_reason' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_release' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_session_release_after' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_release_all' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_release_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_release_later' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -1418,6 +1419,7 @@
     <pointer-type-def type-id='e408ef83' size-in-bits='64' id='d06dea77'/>
     <pointer-type-def type-id='9a0ba108' size-in-bits='64' id='ad24ca02'/>
     <pointer-type-def type-id='4f78c7e5' size-in-bits='64' id='e445fff1'/>
+    <pointer-type-def type-id='4a81712e' size-in-bits='64' id='f8092880'/>
     <pointer-type-def type-id='29adcd75' size-in-bits='64' id='795b4109'/>
     <pointer-type-def type-id='c6c95fc3' size-in-bits='64' id='f9e1a46f'/>
     <pointer-type-def type-id='c92afd8d' size-in-bits='64' id='4829ec49'/>
@@ -1520,6 +1522,7 @@
     <var-decl name='abi_tenure_session_acquire_async' type-id='c32eedd3' mangled-name='abi_tenure_session_acquire_async' visibility='default' elf-symbol-id='abi_tenure_session_acquire_async'/>
     <var-decl name='abi_tenure_session_cancel' type-id='4829ec49' mangled-name='abi_tenure_session_cancel' visibility='default' elf-symbol-id='abi_tenure_session_cancel'/>
     <var-decl name='abi_tenure_session_release' type-id='68aae32e' mangled-name='abi_tenure_session_release' visibility='default' elf-symbol-id='abi_tenure_session_release'/>
+    <var-decl name='abi_tenure_session_release_after' type-id='f8092880' mangled-name='abi_tenure_session_release_after' visibility='default' elf-symbol-id='abi_tenure_session_release_after'/>
     <var-decl name='abi_tenure_session_release_async' type-id='e445fff1' mangled-name='abi_tenure_session_release_async' visibility='default' elf-symbol-id='abi_tenure_session_release_async'/>
     <var-decl name='abi_tenure_session_release_later' type-id='dc18ef91' mangled-name='abi_tenure_session_release_later' visibility='default' elf-symbol-id='abi_tenure_session_release_later'/>
     <var-decl name='abi_tenure_session_release_all' type-id='7ee6e932' mangled-name='abi_tenure_session_release_all' visibility='default' elf-symbol-id='abi_tenure_session_release_all'/>
@@ -2285,6 +2288,15 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='4a81712e'>
+      <parameter type-id='f3431fe4'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='c894953d'/>
       <parameter type-id='45eeb267'/>
       <return type-id='3ff5601b'/>
     </function-type>

@@ -597,6 +597,12 @@ static void sessions(void) {
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_session_release(session, key, 0, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_session_release(session, text("taken"), UINT64_MAX, err));
   BAD_HANDLE(tenure_session, s, session, stale_session,
+             tenure_session_release_after(s, key, 1, 1000, true, err));
+  BAD_KEY(tenure_session_release_after(session, k, 1, 1000, true, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT,
+           tenure_session_release_after(session, key, 0, UINT64_MAX, true, err));
+  REJECTED(TENURE_ERR_NOT_HOLDER, tenure_session_release_after(session, key, 0, 1000, true, err));
+  BAD_HANDLE(tenure_session, s, session, stale_session,
              tenure_session_renew(s, key, 1, 1000, &o.remaining, err));
   BAD_KEY(tenure_session_renew(session, k, 1, 1000, &o.remaining, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,

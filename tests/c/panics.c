@@ -152,6 +152,7 @@ int main(void) {
   POISONS(tenure_session_release(session, key, 1, err));
   POISONS(tenure_session_release_async(session, key, 1, on_done, &calls, err));
   POISONS(tenure_session_cancel(session, 1, &flag, err));
+  POISONS(tenure_session_release_after(session, key, 1, 1000, true, err));
   POISONS(tenure_session_renew(session, key, 1, 1000, &number, err));
   POISONS(tenure_session_release_all(session, &number, err));
   POISONS(tenure_session_force_release(session, key, 0, &flag, err));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tenure::base::{Error, Result, Token};
 use tenure::ledger::KEYS_MAX;
 use tenure::node::{
-    AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, REVOKE_REASON_MAX, Renew,
+    AcquireId, LockMode, LockOptions, LockTerms, METADATA_MAX, REVOKE_REASON_MAX, Renew, Session,
 };
 
 use crate::args::{
@@ -325,6 +325,40 @@ pub unsafe extern "C" fn tenure_session_release(
         // SAFETY: guaranteed by the caller.
         let key = unsafe { key_from_c(key)? };
         s.session.release(key, Token(token))
+    })
+}
+
+/// Gives up a manually renewed grant now, but keeps its lock from others for `delay_ms`. If the
+/// process ends sooner, the lock expires just after that time, or earlier with its session. Until
+/// then, tenure_session_renew() takes the grant back, and tenure_session_release() frees it. A
+/// nested acquisition is only undone.
+///
+/// @param session Session handle.
+/// @param key Lock key, 1 to 1024 bytes.
+/// @param token Fencing token of the grant.
+/// @param delay_ms Time until the release, in ms; at most 172800000.
+/// @param wait Whether to wait until the ledger knows that time. Otherwise the call does not block,
+///   and reports only invalid arguments and a session that is not open.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_NOT_HOLDER if the grant is lost; #TENURE_ERR_INVALID_ARGUMENT if the library
+///   renews the grant; #TENURE_ERR_UNAVAILABLE, after which the library retries until the session
+///   is closed. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
+///   a callback only on an in-memory node.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_session_release_after(
+    session: tenure_session,
+    key: tenure_bytes,
+    token: u64,
+    delay_ms: u64,
+    wait: bool,
+    err: ErrorOut,
+) -> i32 {
+    guard_on(session.id, err, |s: &SessionObject| {
+        // SAFETY: guaranteed by the caller.
+        let key = unsafe { key_from_c(key)? };
+        let release = if wait { Session::release_after } else { Session::release_later_after };
+        release(&s.session, key, Token(token), Duration::from_millis(delay_ms))
     })
 }
 

@@ -408,7 +408,8 @@ pub unsafe extern "C" fn tenure_node_id(
 /// tenure_node_open() can use this to check, for example, that `connect` is set.
 ///
 /// @param node Node handle.
-/// @param name Name of the setting.
+/// @param name Name of the setting. `engine`, which cannot be set, gives the field of that name in
+///   tenure_node_status(), such as `memory`.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
@@ -425,7 +426,12 @@ pub unsafe extern "C" fn tenure_node_setting(
     guard_on(node.id, err, |n: &NodeObject| {
         let out = TextOut::new(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(n.node.config().get(text(name, "name", 256)?)?.as_bytes()) }
+        unsafe {
+            match text(name, "name", 256)? {
+                "engine" => out.put(n.node.status().engine.as_str().as_bytes()),
+                name => out.put(n.node.config().get(name)?.as_bytes()),
+            }
+        }
     })
 }
 

@@ -287,8 +287,8 @@ impl GrantState {
         self.notify(py)
     }
 
-    /// Raises an exception of the class `kind` if the grant has been released. Nested re-entrant grants
-    /// share a token, which the core accepts while the outer one is held.
+    /// Raises an exception of the class `kind` if the grant has been released. Nested re-entrant
+    /// grants share a token, which the core accepts while the outer one is held.
     fn _check(&self, py: Python<'_>, verb: &str, kind: &str) -> PyResult<()> {
         if self.is_released() { Err(self._not_held(py, verb, kind)?) } else { Ok(()) }
     }

@@ -27,11 +27,11 @@ use crate::gate::{
     DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, HeartbeatRejection,
     OnExpiry, Publisher,
 };
-use crate::ledger::{ComponentOp, GateOp, Op, Outcome, Request};
+use crate::ledger::{ComponentOp, GateOp, Op, Outcome};
 use crate::node::context::NodeContext;
 use crate::node::event::Event;
 use crate::node::options::LockOptions;
-use crate::node::session::{Leader, LeaderView, Requester, Session};
+use crate::node::session::{Leader, LeaderView, Session};
 
 /// Logs a line about a gate, under the name of its group if it has one.
 macro_rules! log {
@@ -413,8 +413,8 @@ impl GateState {
         self.set_registered(Some(lease_key));
         let op = GateOp::Campaign { lease_key: lease_key.clone(), gate: self.name.clone() };
         let op = Op::Component(ComponentOp::Gates(op));
-        let request = Request { session: self.session.id(), seq: 0, op };
-        let (gate, lease_key, session) = (Arc::downgrade(self), lease_key.clone(), request.session);
+        let (gate, lease_key, session) =
+            (Arc::downgrade(self), lease_key.clone(), self.session.id());
         let completion = move |result: Result<Outcome>| {
             let Some(gate) = gate.upgrade().filter(|gate| !gate.is_closed()) else { return };
             match result {
@@ -432,7 +432,7 @@ impl GateState {
                 }
             }
         };
-        self.session.state.submit_for(Requester::Gate, request, Box::new(completion));
+        self.session.state.submit_for_gate(session, op, Box::new(completion));
     }
 
     /// Records the lease that this gate campaigns for, and deregisters the gate from its previous
@@ -444,9 +444,8 @@ impl GateState {
             return;
         };
         let op = Op::Component(ComponentOp::Gates(GateOp::Deregister { lease_key: previous }));
-        let request = Request { session: self.session.id(), seq: 0, op };
         // If this fails, the registration ends with the session.
-        self.session.state.submit_for(Requester::Gate, request, Box::new(drop));
+        self.session.state.submit_for_gate(self.session.id(), op, Box::new(drop));
     }
 
     /// Requests the lock. [`GateState::handle_lease_result`] handles the response.

@@ -317,12 +317,11 @@ impl Grants {
     }
 
     /// Removes the grant `token` only if it is for `key`. The host supplies both the key and the
-    /// token, and a wrong key must not remove the grant of another lock.
-    pub(super) fn remove_matching(&self, key: &[u8], token: Token) {
+    /// token, and a wrong key must not remove the grant of another lock. Returns whether it did.
+    pub(super) fn remove_matching(&self, key: &[u8], token: Token) -> bool {
         let mut stripe = self.stripe(token);
-        if stripe.grants.get(&token).is_some_and(|grant| grant.key.as_bytes() == key) {
-            stripe.grants.remove(&token);
-        }
+        stripe.grants.get(&token).is_some_and(|grant| grant.key.as_bytes() == key)
+            && stripe.grants.remove(&token).is_some()
     }
 
     /// Returns whether `token` is a tracked grant of a lock other than `key`.

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::Session;
 use super::election::Election;
-use crate::base::{Error, Key, Result, Status, Token};
-use crate::ledger::{KeyPattern, Op, Outcome};
+use super::holder::Holder;
+use crate::base::{Error, Key, Result, SessionId, Status, Token};
+use crate::ledger::{KeyPattern, Op, Outcome, SessionGrant};
 use crate::node::convert::{not_holder, unexpected};
 use crate::node::event::LossReason;
 use crate::node::options::{Contenders, LocalHolder, TTL_MAX};
@@ -102,7 +103,7 @@ impl Session {
                 self.state.grants.remove_matching(key, token);
                 Err(not_holder(current))
             }
-            other => Err(unexpected(other)),
+            other => Err(self.unexpected(other)),
         }
     }
 
@@ -132,7 +133,9 @@ impl Session {
     /// The common errors; see [`crate::node::Node`].
     pub fn secret(&self) -> Result<u128> {
         self.ready()?;
-        Ok(self.state.secret())
+        self.state
+            .inspect(Holder::secret)
+            .ok_or_else(|| self.state.not_open_error(Status::Unavailable))
     }
 
     /// Returns the keys and new tokens of the locks that this session inherited when it replaced an
@@ -143,8 +146,17 @@ impl Session {
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
     pub fn inherited(&self) -> Result<Vec<(Key, Token)>> {
-        self.ready()?;
-        self.state.take_inherited()
+        let held = self.held_if_inherited(self.ready()?)?;
+        Ok(self.state.step(|holder, step| holder.collect_inherited(step, held)))
+    }
+
+    /// Reads the session's grants if some of them may be inherited, and otherwise returns none.
+    pub(super) fn held_if_inherited(&self, session: SessionId) -> Result<Vec<SessionGrant>> {
+        if self.state.inspect(Holder::has_inherited_locks) {
+            self.context.engine.held_by(session)
+        } else {
+            Ok(Vec::new())
+        }
     }
 
     /// Checks that the grant has at least `min_ttl` remaining in the holder's view, and returns the
@@ -180,7 +192,7 @@ impl Session {
         if self.context.is_forked() {
             return Some(LossReason::Forked);
         }
-        if let Some(reason) = self.state.loss_reason(token) {
+        if let Some(reason) = self.state.inspect(|holder| holder.loss_reason(token)) {
             return Some(reason);
         }
         // The grant may have expired since the node's background thread last checked for losses.

@@ -5,45 +5,40 @@
 //! errors" are listed on `Node`.
 
 mod acquire;
-mod close;
+mod effects;
 mod election;
 mod grant;
 mod grants;
-mod in_doubt;
-mod lines;
+mod holder;
 mod methods;
-mod orphans;
-mod overwrites;
 mod release_all;
 mod state;
-mod takeover;
+#[cfg(test)]
+mod tests;
 mod timeout_error;
-mod waits;
-mod window;
 
-pub use self::acquire::AcquireId;
 pub(super) use self::election::LeaderView;
 pub use self::election::{Election, Leader, Leadership};
 pub use self::grant::Grant;
-pub(super) use self::state::{SessionObserver, SessionState, Takeover};
-pub(super) use self::window::Requester;
-pub use state::LOSSES_MAX;
+pub(super) use self::holder::Takeover;
+pub use self::holder::{AcquireId, LOSSES_MAX};
+pub(super) use self::state::{SessionObserver, SessionState};
 
 use crate::engine::LedgerReader;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use self::in_doubt::in_doubt;
+use self::holder::{Step, in_doubt, is_retried_after, session_closed};
 use super::context::NodeContext;
 use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
-use super::options::{Holder, LockOptions, ttl_ms};
+use super::options::{Holder, LockOptions, TTL_MAX, ttl_ms};
 use super::wake::Deadline;
-use crate::base::clock::NS_PER_MS;
-use crate::base::interrupt::{self, receive_within};
+use crate::base::completion::exactly_once;
+use crate::base::interrupt::{self, receive, receive_within};
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
-use crate::ledger::{Op, Outcome};
+use crate::engine::Completion;
+use crate::ledger::{Op, Outcome, Rejection};
 
 /// Delay between two checks of [`Session::wait_ready`].
 const READY_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -75,10 +70,7 @@ impl Session {
     #[inline]
     fn check_not_closed(&self) -> Result<()> {
         self.context.check()?;
-        if self.state.closed.load(SeqCst) {
-            return Err(Error::new(Status::Closed, "the session has been closed"));
-        }
-        Ok(())
+        if self.state.is_closed() { Err(session_closed()) } else { Ok(()) }
     }
 
     #[inline]
@@ -94,7 +86,7 @@ impl Session {
     #[inline]
     pub(crate) fn ready(&self) -> Result<SessionId> {
         let id = self.state.id();
-        if id.0 != 0 && self.context.is_running() && !self.state.closed.load(SeqCst) {
+        if id.0 != 0 && self.context.is_running() && !self.state.is_closed() {
             return Ok(id);
         }
         self.wait_until_open()
@@ -141,15 +133,9 @@ impl Session {
         if timeout.is_zero() || self.state.is_watchdog_expired() {
             return self.state.is_responding();
         }
-        let (sender, receiver) = mpsc::sync_channel(1);
-        let (state, id, sent) = (self.state.clone(), self.id(), self.context.now());
-        let done = move |outcome: Result<Outcome>| {
-            let is_renewed = matches!(outcome, Ok(Outcome::Renewed { .. }));
-            state.finish_renewal(id, sent, outcome);
-            _ = sender.send(is_renewed);
-        };
-        self.context.engine.submit_op(id, Op::RenewSession, Box::new(done));
-        receive_within(&receiver, deadline.remaining().max(self.response_wait())).unwrap_or(false)
+        let wait = deadline.remaining().max(self.state.inspect(|holder| holder.response_wait()));
+        let receiver = self.submit(|holder, step, done| holder.renew_for(step, done));
+        matches!(receive_within(&receiver, wait), Ok(Ok(Outcome::Renewed { .. })))
     }
 
     /// Returns the `request_timeout_ms` setting, which bounds every call that does not wait for a
@@ -189,7 +175,8 @@ impl Session {
             let result = this.finish_release(&released, token, outcome);
             this.context.delivery.complete(Box::new(move || done(result)));
         });
-        self.state.release_with_retry(session, key, token, on_result);
+        let caller = Some(exactly_once(on_result));
+        self.state.step(|holder, step| holder.release(step, session, key, token, caller));
         Ok(())
     }
 
@@ -212,23 +199,78 @@ impl Session {
         };
         match engine.release(session, key, token)? {
             Outcome::Released => {
-                self.state.grants.remove(token);
+                if !self.state.grants.remove(token) {
+                    self.end_delay(&key.to_key(), token);
+                }
                 Ok(())
             }
             outcome => self.finish_release(&key.to_key(), token, Ok(outcome)),
         }
     }
 
+    /// Gives up a manually renewed grant now, but keeps its lock from others for `delay`. That
+    /// outlasts this process, but not the session's TTL. Until then, [`Session::renew`] takes the
+    /// grant back. A nested acquisition is only undone.
+    ///
+    /// # Errors
+    /// Those of [`Session::release`]. [`Status::InvalidArgument`] if the node renews the grant, or
+    /// if `delay` exceeds the maximum TTL.
+    pub fn release_after(&self, key: &[u8], token: Token, delay: Duration) -> Result<()> {
+        let Some(key) = self.check_delay(key, token, delay)? else { return Ok(()) };
+        let call = |holder: &mut holder::Holder<_>, step: &mut Step<_>, done| {
+            holder.release_after(step, key, token, delay, Some(done));
+        };
+        match receive(&self.submit(call))? {
+            Ok(Outcome::Renewed { .. }) => Ok(()),
+            Ok(Outcome::NotHolder { current }) => Err(not_holder(current)),
+            Ok(other) => Err(self.unexpected(other)),
+            // A lock service that cannot renew keeps the lock's TTL, in case this process ends.
+            Err(error) if error.status() == Status::Unsupported => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`Session::release_after`], but does not wait for the ledger. For use in destructors.
+    ///
+    /// # Errors
+    /// Invalid arguments, and a session that is not open.
+    pub fn release_later_after(&self, key: &[u8], token: Token, delay: Duration) -> Result<()> {
+        if let Some(key) = self.check_delay(key, token, delay)? {
+            self.state.step(|holder, step| holder.release_after(step, key, token, delay, None));
+        }
+        Ok(())
+    }
+
+    /// Checks the arguments of a delayed release. Returns `None` if it has undone a nested
+    /// acquisition instead.
+    fn check_delay(&self, key: &[u8], token: Token, delay: Duration) -> Result<Option<Key>> {
+        self.check()?;
+        let key = Key::new(key)?;
+        if delay > TTL_MAX {
+            return Err(Error::invalid("delay", format_args!("{delay:?} exceeds {TTL_MAX:?}")));
+        }
+        if self.state.grants.ttl_ns(token).is_some() {
+            return Err(Error::invalid("token", "the grant is not renewed manually"));
+        }
+        Ok((!self.state.grants.release_nested(key.as_bytes(), token)).then_some(key))
+    }
+
+    /// Forgets a grant that is ending, and that is not in the holder's view. Its release may have
+    /// been delayed, and a renewal may be taking it back.
+    #[cold]
+    fn end_delay(&self, key: &Key, token: Token) {
+        self.state.step(|holder, step| {
+            holder.end_delay(key, token);
+            step.grants.remove_matching(key.as_bytes(), token);
+        });
+    }
+
     /// Releases a lock on any node that is not in-memory.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
-        if !self.context.engine.outcome_may_be_unknown() {
-            let op = Op::Release { key: key.clone(), token };
-            return self.finish_release(&key, token, self.context.engine.execute_op(session, op));
-        }
-        let (sender, receiver) = mpsc::sync_channel(1);
-        let done = Box::new(move |result| _ = sender.send(result));
-        self.state.release_with_retry(session, key.clone(), token, done);
-        self.finish_release(&key, token, self.context.engine.receive(&receiver).flatten())
+        let released = key.clone();
+        let receiver =
+            self.submit(|holder, step, done| holder.release(step, session, key, token, Some(done)));
+        self.finish_release(&released, token, self.context.engine.receive(&receiver).flatten())
     }
 
     /// Returns true if the release needs no request: either it undoes a nested acquisition, or the
@@ -239,16 +281,19 @@ impl Session {
     }
 
     fn finish_release(&self, key: &Key, token: Token, result: Result<Outcome>) -> Result<()> {
+        let has_log = self.context.engine.outcome_may_be_unknown();
         let result = match result {
             Ok(Outcome::Released) => Ok(()),
             Ok(Outcome::NotHolder { current }) => Err(not_holder(current)),
             // The release may have taken effect and will be retried, so another session can get
             // the lock at any time.
-            Err(error) if self.state.retries_after(&error) => Err(error),
-            Ok(other) => return Err(unexpected(other)),
+            Err(error) if is_retried_after(&error, has_log) => Err(error),
+            Ok(other) => return Err(self.unexpected(other)),
             Err(error) => return Err(error),
         };
-        self.state.grants.remove_matching(key.as_bytes(), token);
+        if !self.state.grants.remove_matching(key.as_bytes(), token) {
+            self.end_delay(key, token);
+        }
         result
     }
 
@@ -273,7 +318,7 @@ impl Session {
             Ok(Outcome::NoSuccessor) => return Ok(false),
             // The outcome is unknown, so the caller must assume that it has lost the lock. Release
             // the lock: if the transfer failed, session renewals would otherwise keep it held.
-            Err(error) if in_doubt(error) => self.state.release_lost(key.clone(), token),
+            Err(error) if in_doubt(error) => self.release_lost(session, key.clone(), token),
             Err(error) => return Err(error.clone()),
             Ok(_) => {}
         }
@@ -287,19 +332,105 @@ impl Session {
         if self.release_locally(key, token) {
             return;
         }
-        self.state.grants.remove_matching(key, token);
+        if !self.state.grants.remove_matching(key, token)
+            && let Ok(key) = Key::new(key)
+            && self.context.is_running()
+        {
+            self.end_delay(&key, token);
+        }
         // A closed session's lock need not wait for its expiry once its work has ended. However,
         // the session no longer knows whether this is the last release of a reentrant lock.
-        if self.state.closed.load(SeqCst) && self.state.grants.has_owners() {
+        if self.state.is_closed() && self.state.grants.has_owners() {
             return;
         }
-        let session = self.id();
-        if session.0 != 0
-            && self.context.is_running()
+        if self.context.is_running()
             && let Ok(key) = Key::new(key)
         {
-            self.state.release_with_retry(session, key, token, Box::new(|_| {}));
+            self.release_lost(self.id(), key, token);
         }
+    }
+
+    /// Releases a grant that the host no longer holds, but that the ledger may still record.
+    fn release_lost(&self, session: SessionId, key: Key, token: Token) {
+        match self.context.engine.as_memory() {
+            Some(engine) => _ = engine.release(session, key.borrowed(), token),
+            None => self.state.step(|holder, step| holder.release(step, session, key, token, None)),
+        }
+    }
+
+    /// Gives the holder a call, and returns the channel on which its result arrives.
+    fn submit(
+        &self,
+        call: impl FnOnce(&mut holder::Holder<Completion>, &mut Step<Completion>, Completion),
+    ) -> mpsc::Receiver<Result<Outcome>> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let done = exactly_once(Box::new(move |result| _ = sender.send(result)));
+        self.state.step(|holder, step| call(holder, step, done));
+        receiver
+    }
+
+    /// Converts an outcome that a call cannot use. If the call has raced with `close`, the ledger
+    /// finds no session, but the caller must not be told that the session has expired.
+    #[cold]
+    fn unexpected(&self, outcome: Outcome) -> Error {
+        let is_gone = outcome == Outcome::Rejected(Rejection::NoSession);
+        self.check_not_closed().err().filter(|_| is_gone).unwrap_or_else(|| unexpected(outcome))
+    }
+
+    /// Executes an operation that overwrites something, after all earlier ones of its target.
+    ///
+    /// # Errors
+    /// Those of the engine.
+    pub(crate) fn overwrite(&self, session: SessionId, op: impl Into<Op>) -> Result<Outcome> {
+        let op = op.into();
+        receive(&self.submit(|holder, step, done| holder.overwrite(step, session, op, done)))?
+    }
+
+    /// Executes an operation that needs no session, such as an operator's command. One that
+    /// overwrites something borrows this session's sequence numbers, if the session is open.
+    ///
+    /// # Errors
+    /// Those of the engine.
+    #[cfg(feature = "cluster")]
+    pub(crate) fn command(&self, op: impl Into<Op>) -> Result<Outcome> {
+        let (op, session) = (op.into(), self.id());
+        if op.overwrites() && session.0 != 0 {
+            match self.overwrite(session, op.clone())? {
+                Outcome::Rejected(Rejection::NoSession) => {}
+                outcome => return Ok(outcome),
+            }
+        }
+        self.context.engine.execute(&crate::ledger::Request { session: SessionId(0), seq: 0, op })
+    }
+
+    /// Closes the session and cancels its pending requests. Locks that are still held are reported
+    /// as lost and left to expire; call [`Session::release_all`] first if their work has ended.
+    /// Idempotent.
+    ///
+    /// # Errors
+    /// The common errors. If the request to the ledger fails, the session is closed locally anyway,
+    /// and expires in the ledger after its TTL.
+    pub fn close(&self) -> Result<()> {
+        self.context.check()?;
+        match receive(&self.submit(|holder, step, done| holder.close(step, done)))? {
+            Ok(Outcome::Closed | Outcome::Cancelled { .. }) => Ok(()),
+            Ok(other) => Err(unexpected(other)),
+            // The ledger session had already ended.
+            Err(error) if error == session_closed() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`Session::close`], but does not block or report errors. For use in destructors.
+    pub fn close_later(&self) {
+        if self.context.check().is_ok() {
+            self.close_async(Box::new(drop));
+        }
+    }
+
+    /// Closes the session without blocking, and calls `done` when the ledger responds.
+    pub(in crate::node) fn close_async(&self, done: Completion) {
+        self.state.step(|holder, step| holder.close(step, exactly_once(done)));
     }
 
     /// Rejects a gate's lease TTL if it exceeds the session TTL, because a lease expires with its
@@ -331,26 +462,13 @@ impl Session {
         }
         // An automatically renewed grant keeps its TTL, which determines the renewal interval.
         let ttl = self.state.grants.ttl_ns(token).map_or(ttl, Duration::from_nanos);
-        let renewal = self.state.begin_renewal(token, ttl);
-        let (ttl_ms, sent) = (ttl_ms(ttl)?, self.context.now());
-        if !self.context.engine.has_per_grant_deadlines() {
-            self.state.grants.begin_renewal(token, ttl.as_nanos() as u64, sent);
-        }
-        let op = Op::Renew { key: key.clone(), token, ttl_ms };
+        let op = Op::Renew { key: key.clone(), token, ttl_ms: ttl_ms(ttl)? };
         match self.overwrite(session, op)? {
             Outcome::Renewed { .. } if self.state.grants.has_expired(token) => {
-                self.state.release_lost(key, token);
+                self.release_lost(session, key, token);
                 Err(expired())
             }
-            Outcome::Renewed { remaining_ms, .. } => {
-                self.state.grants.confirm(token, sent);
-                if self.context.engine.has_per_grant_deadlines() {
-                    // A lock service's adapter decides how long the holder may count on a renewal.
-                    let ttl_ns = remaining_ms.saturating_mul(NS_PER_MS);
-                    self.state.grants.grant_renewed(token, ttl_ns, sent);
-                } else {
-                    renewal.confirm(sent);
-                }
+            Outcome::Renewed { .. } => {
                 // The ledger's answer can promise too much: the session may end sooner in this
                 // view, and a release by another thread may be on its way.
                 let remaining = self.remaining(key.as_bytes(), token);
@@ -360,7 +478,7 @@ impl Session {
                 self.state.grants.remove_matching(key.as_bytes(), token);
                 Err(not_holder(current))
             }
-            other => Err(unexpected(other)),
+            other => Err(self.unexpected(other)),
         }
     }
 

@@ -7,14 +7,14 @@
 use std::sync::mpsc;
 
 use super::Session;
-use super::in_doubt::CLEANUPS_IN_FLIGHT_MAX;
-use super::orphans::INHERITED_REQUEST;
-use super::state::InDoubtRequest;
+use super::holder::CLEANUPS_IN_FLIGHT_MAX;
+use crate::base::completion::exactly_once;
 use crate::base::interrupt::receive;
 use crate::base::{Key, Result, SessionId, Token};
-use crate::engine::LedgerReader;
 use crate::ledger::Outcome;
-use crate::node::convert::unexpected;
+
+/// The request ID that the ledger records for an inherited lock.
+const INHERITED_REQUEST: u64 = 0;
 
 impl Session {
     /// Releases the locks that the session holds at the start of the call, and returns how many
@@ -31,22 +31,16 @@ impl Session {
         grants.dedup();
         let mut unsent = grants.into_iter();
         let result = self.release_each(session, &mut unsent);
-        if unsent.len() > 0 {
-            let releases = unsent.map(|(key, token)| InDoubtRequest::Release(key, token));
-            self.state.in_doubt().extend(releases);
-            self.state.renew_soon();
-        }
+        unsent.for_each(|(key, token)| self.release_lost(session, key, token));
         result
     }
 
     /// Returns the inherited locks, which the host need not have collected.
     fn inherited_grants(&self, session: SessionId) -> Result<Vec<(Key, Token)>> {
-        if !self.state.has_inherited_locks() {
-            return Ok(Vec::new());
-        }
-        let held = self.context.engine.held_by(session)?.into_iter();
-        let inherited =
-            held.filter(|g| g.req == INHERITED_REQUEST && self.state.is_inherited(g.token));
+        let is_inherited =
+            |token| self.state.inspect(|h| h.is_inherited(&self.state.grants, token));
+        let held = self.held_if_inherited(session)?.into_iter();
+        let inherited = held.filter(|g| g.req == INHERITED_REQUEST && is_inherited(g.token));
         Ok(inherited.map(|grant| (grant.key, grant.token)).collect())
     }
 
@@ -61,8 +55,8 @@ impl Session {
         loop {
             for (key, token) in grants.take(CLEANUPS_IN_FLIGHT_MAX - in_flight) {
                 let sender = sender.clone();
-                let done = Box::new(move |result| _ = sender.send(result));
-                self.state.release_with_retry(session, key, token, done);
+                let done = Some(exactly_once(Box::new(move |result| _ = sender.send(result))));
+                self.state.step(|holder, step| holder.release(step, session, key, token, done));
                 in_flight += 1;
             }
             if in_flight == 0 {
@@ -73,7 +67,7 @@ impl Session {
                 Outcome::Released => count += 1,
                 // The grant was lost concurrently.
                 Outcome::NotHolder { .. } => {}
-                other => return Err(unexpected(other)),
+                other => return Err(self.unexpected(other)),
             }
         }
     }

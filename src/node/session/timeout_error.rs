@@ -45,6 +45,13 @@ pub(super) fn describe_locks(keys: &[Key]) -> String {
 pub(super) fn timeout_error_for(lock: &LockView, session: SessionId) -> Error {
     let key = &lock.key;
     let Some(holder) = lock.holders.first() else {
+        if lock.delay_ms == 0 {
+            let message = format!(
+                "timed out waiting for lock {key}: an earlier request is waiting for it together \
+                 with other locks; increase the timeout"
+            );
+            return Error::new(Status::Timeout, message);
+        }
         let message = format!(
             "timed out waiting for lock {key}: its last holder lost it, and the lock-delay \
                  lasts another {} ms; retry after that",

@@ -195,7 +195,7 @@ impl OrchestratorCore {
             next = next.min(self.send_task_results(key, now));
             next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
         }
-        if let Some((_, adopted)) = *lock(&self.session.state.adopted) {
+        if let Some((_, adopted)) = self.session.state.adopted() {
             lock(&self.declarations).forget_up_to(adopted);
         }
         next.min(self.maintain_run_locks(now))

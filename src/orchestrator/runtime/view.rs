@@ -45,7 +45,7 @@ impl OrchestratorCore {
             if now_ns >= view.read_ns + POLL_INTERVAL_NS {
                 view.query.invalidate();
             }
-            let adopted = *lock(&self.session.state.adopted);
+            let adopted = self.session.state.adopted();
             let after = adopted.and_then(|(by, token)| (by == session).then_some(token));
             let progress = view.query.poll(self, || {
                 view.read_ns = now_ns;
@@ -64,7 +64,7 @@ impl OrchestratorCore {
             self.report_time_if_due(read.needs_report);
             lock(&self.targets).add_requests(read.listings);
             let adopted = read.new_runs.last().map_or(after, |run| run.token);
-            *lock(&self.session.state.adopted) = adopted.map(|token| (session, token));
+            self.session.state.set_adopted(adopted.map(|token| (session, token)));
             if read.attempts.last().is_some_and(|attempt| Some(attempt.token) > adopted) {
                 view.query.invalidate();
             }

@@ -440,7 +440,8 @@ def test_newly_bootstrapped_cluster_reports_its_leader(tmp_path):
 
 
 def test_waiters_beyond_the_queue_limit_are_rejected(tmp_path):
-    limit, attempts = 200, 3000
+    # A session has up to 64 slots in a queue, so it fills only a shorter one.
+    limit, attempts = 20, 3000
 
     async def flood(cluster):
         async with tenure.aio.connect(cluster.addresses, **PATIENT) as client:

@@ -44,6 +44,7 @@ fn phrases() -> Vec<String> {
     let (sessions, replicas) = (SESSIONS_RESERVE.as_secs(), REPLICAS_RESERVE.as_secs());
     let skipping = Schedule { misfire: MisfirePolicy::Skip, ..Schedule::default() };
     vec![
+        format!("release, in ms; at most {ttl_max}."),
         format!("key, 1 to {KEY_MAX} bytes"),
         format!("name, 1 to {KEY_MAX} bytes"),
         format!("prefix, at most {KEY_MAX} bytes"),
