@@ -1,5 +1,5 @@
-//! Deterministic simulation of replica groups and shards: the real ledger, shard drivers, gates and
-//! acknowledgement trackers, with modelled hosts, clients and faults.
+//! Deterministic simulation of replica groups and shards: the real ledger, shard drivers, holders,
+//! gates and acknowledgement trackers, with modelled hosts, clients and faults.
 //!
 //! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. A node's leases
 //! expire locally before they expire in the ledger. The *shard driver* is a node's copy of the
@@ -15,7 +15,8 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`cluster`] | the ledger, the machines and the event queue |
-//! | [`process`] | a node's session and leases; executes the shard driver's commands |
+//! | [`process`] | a node's process; executes the shard driver's commands |
+//! | [`session`] | the real holder, and the campaigns for the groups' leases |
 //! | [`gates`] | the real gates, on the machines' clocks |
 //! | [`host`] | callbacks, logs and replication |
 //! | [`promises`] | the links between servers, and the gates that promises keep open |
@@ -52,6 +53,7 @@ mod promises;
 mod races;
 mod rules;
 mod scenario;
+mod session;
 mod tree;
 mod waits;
 mod writers;
@@ -246,7 +248,8 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
 #[test]
 fn migration_pauses_writes_only_briefly() {
     let mut c = three_groups(1, ReplicationOptions::default(), Sync);
-    c.start_writers(2_000);
+    // Write often, so that a random gap between two writes to a shard cannot pass for a pause.
+    c.start_writers(1_000);
     c.run_for(500_000);
     c.checks.max_ack_gap_us = Default::default();
     let id = c.execute(migrate("g2", 0, 1)).unwrap();

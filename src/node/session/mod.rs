@@ -14,6 +14,8 @@ mod methods;
 mod release_all;
 mod state;
 #[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
 mod tests;
 mod timeout_error;
 

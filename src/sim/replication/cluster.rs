@@ -252,24 +252,12 @@ impl Cluster {
             self.record(format_args!("{session} {op:?}: {:?} {events:?}", outcomes[0]));
         }
         for event in events {
-            match event {
-                Event::Granted { session, req, token, .. } => {
-                    self.notify(session, move |c, pid| {
-                        c.on_granted(pid, req, token);
-                    })
-                }
-                Event::Lost { session, token, reason, .. } => {
-                    if let TerminationReason::Expired | TerminationReason::SessionExpired = reason {
-                        self.check_expiry(token);
-                    }
-                    self.notify(session, move |c, pid| {
-                        // The release confirms a revocation.
-                        c.release_lease(pid, token);
-                        c.on_lease_lost(pid, token);
-                    })
-                }
-                _ => {}
+            if let Event::Lost { token, reason, .. } = event
+                && let TerminationReason::Expired | TerminationReason::SessionExpired = reason
+            {
+                self.check_expiry(token);
             }
+            self.send_event(event);
         }
         self.refresh_from_ledger();
         if let Some(deadline) = self.ledger.next_deadline() {
@@ -288,16 +276,6 @@ impl Cluster {
             }
         }
         outcomes[0]
-    }
-
-    /// Delivers a ledger event to the process that owns `session`, after a network delay.
-    fn notify(&mut self, session: SessionId, action: impl FnOnce(&mut Cluster, Pid) + 'static) {
-        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let pid = processes.filter(|process| process.session == session).map(|p| p.pid).next();
-        if let Some(pid) = pid {
-            let delay_us = self.ledger_delay_us(pid);
-            self.schedule_on(pid, delay_us, move |c| action(c, pid));
-        }
     }
 
     pub fn apply_route_op(&mut self, session: SessionId, op: ReplicationOp) -> Outcome {

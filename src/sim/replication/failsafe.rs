@@ -317,6 +317,8 @@ fn winner_whose_lease_ends_before_its_gate_opens_has_failed() {
         c.run_for(5 * SECOND);
         c.kill(0);
         c.run_until("a winner", 10 * SECOND, |c| matches!(c.group().phase, GroupPhase::Elected(_)));
+        let token = |c: &Cluster| c.machines[1].process.as_ref().unwrap().leases["g1"].token;
+        c.run_until("its grant", 2 * SECOND, |c| token(c).is_some());
         c.run_for(if has_served { 5 * SECOND } else { 0 });
         c.machines[1].ledger_delay_us = 1_200_000;
         c.run_until("its promotion", 10 * SECOND, |c| c.group().is_last_primary("n2"));
@@ -324,6 +326,21 @@ fn winner_whose_lease_ends_before_its_gate_opens_has_failed() {
         assert_eq!(c.group().has_failed("n2"), !has_served);
         c.await_acknowledgement(if has_served { 60 * SECOND } else { 20 * SECOND });
     }
+}
+
+#[test]
+fn winner_whose_holder_cannot_refresh_its_grant_is_replaced() {
+    let mut c = one_group(3, Async);
+    c.alter(GroupConfig::new().lease_ttl(Duration::from_millis(2_500)));
+    c.machines[1].ledger_delay_us = 450_000;
+    c.start_writers(100_000);
+    c.run_for(5 * SECOND);
+    c.kill(0);
+    c.run_until("a winner", 10 * SECOND, |c| matches!(c.group().phase, GroupPhase::Elected(_)));
+    // Each refresh keeps the grant alive in the ledger, but leaves too little of its TTL.
+    c.machines[1].ledger_delay_us = 1_200_000;
+    let elapsed_us = c.run_until("a successor", 30 * SECOND, |c| c.primary_of("g1") == Some(2));
+    println!("{} ms without a primary", elapsed_us / 1_000);
 }
 
 #[test]

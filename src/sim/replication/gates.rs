@@ -36,6 +36,12 @@ impl MachineClock {
         Moment { boottime_ns: raw_ns / 100 * (100 - self.slew_percent), raw_ns }
     }
 
+    /// Returns the virtual time in which CLOCK_BOOTTIME advances by at least `boottime_ns`.
+    pub fn delay_us(self, boottime_ns: u64) -> u64 {
+        // `local_us` rounds down, by less than two virtual microseconds.
+        (boottime_ns * 10).div_ceil(self.percent * (100 - self.slew_percent)) + 2
+    }
+
     /// Returns the virtual time at which the clocks showed `moment`.
     pub fn virtual_us(self, moment: Moment) -> u64 {
         ((moment.raw_ns / 1_000 - self.offset_us) * 100).div_ceil(self.percent)

@@ -1,31 +1,29 @@
-//! Model of a node's process: it maintains a session, group leases and gates, and executes the
-//! commands of the real shard driver.
+//! Model of a node's process: it starts and exits, and executes the commands of the real shard
+//! driver.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::copies::{CopyJob, ImportedBatch};
-use super::gates::{GateState, GateView, LeaseTerms, MachineClock};
+use super::gates::{GateState, GateView, MachineClock};
 use super::host::{CallbackFault, Disk, HostGroup, HostRole, StorageFault};
 use super::promises::Tampering;
+use super::session::{GroupLease, SESSION_TTL_MS, SessionDriver};
 use crate::base::time::micros;
-use crate::base::{Error, Key, LocalTime, Result, Rng, SeededRng, SessionId, Status, Token};
+use crate::base::{Error, LocalTime, Rng, SeededRng, SessionId, Status, Token};
 use crate::gate::Publisher;
 use crate::ledger::replication::{
     DEFAULT_PRIORITY, ExitLock, FailsafeEndpoint, MigrationStep, Persistence, ProcessIdentity,
-    ProcessObservation, ProcessState, ReplicaId, ReplicationMode, ReplicationOp, group_lock_key,
+    ProcessObservation, ProcessState, ReplicaId, ReplicationMode, ReplicationOp,
 };
-use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
+use crate::ledger::{ComponentOutcome, Outcome};
 use crate::replication::{
     CallId, CallResult, DriverCommand, HostCall, ReplicationDriver, ReplicationOptions, WakeupAudit,
 };
 
 /// Default TTL of a group's lease.
 pub const LEASE_TTL_US: u64 = 2_000_000;
-/// Session TTL.
-const SESSION_TTL_US: u64 = 6_000_000;
-const RENEWAL_INTERVAL_US: u64 = 500_000;
 /// Timeout for a proposal.
 const PROPOSAL_TIMEOUT_US: u64 = 400_000;
 /// A proposal that would take longer than this to arrive is lost.
@@ -117,32 +115,6 @@ impl Machine {
     }
 }
 
-/// A campaign for a group's lease, and the resulting grant.
-#[derive(Debug, Default)]
-pub struct GroupLease {
-    ttl_us: u64,
-    /// ID of the acquire request.
-    req: u64,
-    pub token: Option<Token>,
-    /// When the session gives the grant up. This has no margin, so only the gate keeps writes safe.
-    deadline_us: u64,
-    /// The epoch under which the grant has opened the gate.
-    epoch: Option<Token>,
-    /// The last promises. They outlast the grant, but not the campaign.
-    pub promised: Option<LeaseTerms>,
-}
-
-impl GroupLease {
-    /// Returns whether the replicas still keep their promises, even if their clocks are 1% fast.
-    pub fn is_promised(&self, now_us: u64) -> bool {
-        self.promised.is_some_and(|terms| now_us < terms.sent_us + terms.ttl_us * 100 / 101)
-    }
-
-    fn terms(&self, epoch: Token) -> LeaseTerms {
-        LeaseTerms { epoch, ttl_us: self.ttl_us, sent_us: self.deadline_us - self.ttl_us }
-    }
-}
-
 /// A shard's state in a process's routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardAccess<'a> {
@@ -162,6 +134,7 @@ pub struct Process {
     pub session: SessionId,
     /// Send time of the last acknowledged renewal.
     pub renewed_us: u64,
+    pub session_driver: SessionDriver,
     pub leases: BTreeMap<String, GroupLease>,
     pub gates: BTreeMap<String, GateState>,
     pub hosts: BTreeMap<String, HostGroup>,
@@ -174,11 +147,7 @@ pub struct Process {
     /// start after a reboot.
     pub sees_predecessor: bool,
     is_closing: bool,
-    /// Arrival time of the last session or lease request. Those requests arrive in order.
-    last_request_us: u64,
-    /// Leases whose loss was reported before their grant. A real session remembers them too.
-    early_losses: Vec<Token>,
-    /// Shared ID counter for requests and writes.
+    /// Shared ID counter for writes and copies.
     pub last_id: u64,
     wake_us: u64,
     /// Number of steps of its groups.
@@ -259,6 +228,7 @@ impl Cluster {
             ..self.options.clone()
         };
         let sees_predecessor = !self.is_injecting_faults || self.chance(85);
+        let seed = self.rng.next_u64();
         let host = &mut self.machines[machine];
         if host.process.is_some() {
             return;
@@ -267,7 +237,7 @@ impl Cluster {
         let pid = Pid { machine, start: host.start_count };
         let id = u64::from(pid.start) << 8 | machine as u64;
         let identity = ProcessIdentity { id, exit_lock: Some(pid.exit_lock()) };
-        let session_ttl = Duration::from_micros(SESSION_TTL_US);
+        let session_ttl = Duration::from_millis(SESSION_TTL_MS.into());
         let mut spec = options.node_spec(identity, session_ttl);
         if self.has_failsafe {
             spec.failsafe = Some(FailsafeEndpoint {
@@ -285,6 +255,7 @@ impl Cluster {
             audit: Some(WakeupAudit::default()),
             session: SessionId(0),
             renewed_us: 0,
+            session_driver: SessionDriver::new(&host.name, seed),
             leases: BTreeMap::new(),
             gates: BTreeMap::new(),
             hosts: BTreeMap::new(),
@@ -293,15 +264,13 @@ impl Cluster {
             held: Vec::new(),
             sees_predecessor,
             is_closing: false,
-            last_request_us: 0,
-            early_losses: Vec::new(),
             last_id: 0,
             wake_us: u64::MAX,
             steps: 0,
             reads: 0,
         });
         host.paused_until_us = 0;
-        self.open_session(pid);
+        self.wake_keeper(pid, 0);
         self.watch(pid, 0);
     }
 
@@ -385,183 +354,6 @@ impl Cluster {
         });
     }
 
-    // ---- session -------------------------------------------------------------------------------
-
-    /// Sends an operation in the process's session, and calls `on_response` with the response.
-    fn request(
-        &mut self,
-        pid: Pid,
-        op: Op,
-        on_response: impl FnOnce(&mut Cluster, Outcome) + 'static,
-    ) {
-        let (now_us, delay_us) = (self.now_us, self.ledger_delay_us(pid));
-        let Some(process) = self.process_mut(pid) else { return };
-        process.last_request_us = process.last_request_us.max(now_us + delay_us);
-        let (session, delay_us) = (process.session, process.last_request_us - now_us);
-        self.schedule(delay_us, move |c| {
-            let outcome = c.apply(session, op);
-            let delay_us = c.ledger_delay_us(pid);
-            c.schedule_on(pid, delay_us, move |c| on_response(c, outcome));
-        });
-    }
-
-    fn open_session(&mut self, pid: Pid) {
-        let secret = u128::from(self.rng.next_u64()) + 1;
-        let name = self.machines[pid.machine].name.clone();
-        let (sent_us, ttl_ms) = (self.now_us, (SESSION_TTL_US / 1_000) as u32);
-        self.request(pid, Op::OpenSession { secret, name, ttl_ms }, move |c, outcome| {
-            let Outcome::Session { id, .. } = outcome else { panic!("{outcome:?}") };
-            let Some(process) = c.process_mut(pid) else { return };
-            (process.session, process.renewed_us) = (id, sent_us);
-            process.driver.set_session(Some(id));
-            let groups: Vec<String> = process.leases.keys().cloned().collect();
-            groups.iter().for_each(|group| c.campaign(pid, group));
-            c.poll(pid);
-            c.schedule_on(pid, RENEWAL_INTERVAL_US, move |c| c.renew(pid));
-        });
-    }
-
-    fn renew(&mut self, pid: Pid) {
-        let sent_us = self.now_us;
-        self.request(pid, Op::RenewSession, move |c, outcome| {
-            let now_us = c.now_us;
-            let Some(process) = c.process_mut(pid) else { return };
-            let is_renewed = matches!(outcome, Outcome::Renewed { .. });
-            if is_renewed {
-                process.renewed_us = sent_us;
-                process.driver.set_renewal_latency(Duration::from_micros(now_us - sent_us));
-            } else {
-                process.session = SessionId(0);
-                process.driver.set_session(None);
-            }
-            let (mut renewed, mut lost) = (Vec::new(), Vec::new());
-            for (group, lease) in &mut process.leases {
-                // A renewal cannot revive a lease that has already expired locally.
-                if is_renewed && now_us < lease.deadline_us {
-                    lease.deadline_us = sent_us + lease.ttl_us;
-                    renewed.extend(lease.epoch.map(|epoch| (group.clone(), lease.terms(epoch))));
-                } else {
-                    lost.extend(lease.token);
-                }
-            }
-            for (group, terms) in renewed {
-                // The gate rejects an epoch that it has seen superseded.
-                _ = c.grant(pid, &group, terms);
-            }
-            for token in lost {
-                c.release_lease(pid, token);
-                c.on_lease_lost(pid, token);
-            }
-            if is_renewed {
-                c.schedule_on(
-                    pid,
-                    RENEWAL_INTERVAL_US.saturating_sub(now_us - sent_us),
-                    move |c| c.renew(pid),
-                );
-            } else {
-                c.poll(pid);
-                c.open_session(pid);
-            }
-        });
-    }
-
-    // ---- leases --------------------------------------------------------------------------------
-
-    fn campaign(&mut self, pid: Pid, group: &str) {
-        let Some(key) = group_lock_key(group) else { return };
-        let Some(process) = self.process_mut(pid) else { return };
-        let req = process.next_id();
-        let Some(lease) = process.leases.get_mut(group) else { return };
-        let ttl_us = lease.ttl_us;
-        *lease = GroupLease { req, ttl_us, promised: lease.promised, ..GroupLease::default() };
-        if process.session.0 == 0 {
-            return;
-        }
-        let spec =
-            Spec { ttl_ms: (ttl_us / 1_000) as u32, renew: RenewalMode::Gate, ..Spec::default() };
-        let op = Op::Acquire { key, spec, wait_ms: Some(u64::MAX), req };
-        self.request(pid, op, move |c, outcome| {
-            if let Outcome::Granted { token, .. } = outcome {
-                c.on_granted(pid, req, token);
-            }
-        });
-    }
-
-    /// Campaigns again after a delay, unless a newer campaign has started by then.
-    fn campaign_later(&mut self, pid: Pid, group: &str, backoff_us: u64) {
-        let Some(lease) = self.process_mut(pid).and_then(|p| p.leases.get_mut(group)) else {
-            return;
-        };
-        (lease.token, lease.epoch, lease.deadline_us) = (None, None, 0);
-        let (group, req) = (group.to_owned(), lease.req);
-        self.schedule_on(pid, backoff_us, move |c| {
-            let lease = c.process(pid).and_then(|process| process.leases.get(&group));
-            if lease.is_some_and(|lease| lease.req == req && lease.token.is_none()) {
-                c.campaign(pid, &group);
-            }
-        });
-    }
-
-    pub fn on_granted(&mut self, pid: Pid, req: u64, token: Token) {
-        let (now_us, local_us) = (self.now_us, self.local_us(pid));
-        let Some(process) = self.process_mut(pid) else { return };
-        let campaign = process.leases.values().find(|lease| lease.req == req);
-        let deadline_us = process.renewed_us + campaign.map_or(0, |lease| lease.ttl_us);
-        let won = process.leases.iter_mut().find(|(_, lease)| lease.req == req);
-        let is_valid = now_us < deadline_us && !process.early_losses.contains(&token);
-        let Some((group, lease)) = won.filter(|_| is_valid) else {
-            // The campaign was withdrawn, or the lease has already ended.
-            self.release_lease(pid, token);
-            return self.retry_campaign(pid, req);
-        };
-        (lease.token, lease.deadline_us) = (Some(token), deadline_us);
-        process.driver.on_elected(group, token, LocalTime::from_micros(local_us));
-        self.poll(pid);
-    }
-
-    /// Opens a group's gate in `epoch`, if the process still holds the grant `token`.
-    fn open_gate(&mut self, pid: Pid, group: &str, token: Token, epoch: Token) -> Result<()> {
-        let lease = self.process(pid).unwrap().leases.get(group);
-        let held = lease.filter(|l| l.token == Some(token) && self.now_us < l.deadline_us);
-        let terms = held.ok_or(Status::NotHolder)?.terms(epoch);
-        self.grant(pid, group, terms)?;
-        self.process_mut(pid).unwrap().leases.get_mut(group).unwrap().epoch = Some(epoch);
-        Ok(())
-    }
-
-    fn retry_campaign(&mut self, pid: Pid, req: u64) {
-        let Some(process) = self.process(pid) else { return };
-        let group = process.leases.iter().find(|(_, lease)| lease.req == req);
-        if let Some(group) = group.map(|(group, _)| group.clone()) {
-            self.campaign_later(pid, &group, 10_000);
-        }
-    }
-
-    pub fn release_lease(&mut self, pid: Pid, token: Token) {
-        let groups = self.table.groups.values();
-        let keys: Vec<_> = groups.filter_map(|group| group_lock_key(&group.name)).collect();
-        let held = |key: &&Key| {
-            self.ledger.lock(key).is_some_and(|lock| lock.holders.iter().any(|h| h.token == token))
-        };
-        if let Some(key) = keys.iter().find(held).cloned() {
-            self.request(pid, Op::Release { key, token }, |_, _| {});
-        }
-    }
-
-    /// Handles the loss of a lease, and campaigns for it again.
-    pub fn on_lease_lost(&mut self, pid: Pid, token: Token) {
-        let Some(process) = self.process_mut(pid) else { return };
-        let held = process.leases.iter().find(|(_, lease)| lease.token == Some(token));
-        let Some((group, promised)) = held.map(|(group, lease)| (group.clone(), lease.promised))
-        else {
-            return process.early_losses.push(token);
-        };
-        process.driver.on_lease_lost(&group, token);
-        self.end_lock_lease(pid, &group, promised);
-        self.campaign_later(pid, &group, 5_000);
-        self.poll(pid);
-    }
-
     // ---- driver --------------------------------------------------------------------------------
 
     /// Polls the driver after its table has changed.
@@ -595,11 +387,6 @@ impl Cluster {
         let (now_us, local_us) = (self.now_us, self.local_us(pid));
         let unhealthy = self.machines[pid.machine].is_unhealthy.then_some("simulated");
         let Some(process) = self.process_mut(pid) else { return };
-        let mut expired = process.leases.values().filter(|lease| lease.deadline_us <= now_us);
-        if let Some(token) = expired.find_map(|lease| lease.token) {
-            self.release_lease(pid, token);
-            return self.on_lease_lost(pid, token);
-        }
         process.driver.set_unhealthy(None, unhealthy);
         let gates = GateView { gates: &process.gates, now_us };
         let now = LocalTime::from_micros(local_us);
@@ -683,19 +470,16 @@ impl Cluster {
     fn execute_driver_command(&mut self, pid: Pid, command: DriverCommand) {
         self.record(format_args!("machine {} {command:?}", pid.machine));
         match command {
-            DriverCommand::Campaign { group, ttl } => {
-                let Some(process) = self.process_mut(pid) else { return };
-                process.leases.insert(
-                    group.clone(),
-                    GroupLease { ttl_us: micros(ttl), ..GroupLease::default() },
-                );
-                self.campaign(pid, &group);
-            }
+            DriverCommand::Campaign { group, ttl } => self.campaign(pid, group, ttl),
             DriverCommand::Withdraw { group, is_deposed } => self.withdraw(pid, &group, is_deposed),
-            DriverCommand::ReadProgress(call, groups) => {
-                self.read(pid, call, |c| CallResult::Progress(c.query_progress(groups)))
+            DriverCommand::ReadProgress(call, groups) => self.read(
+                pid,
+                |c| c.query_progress(groups),
+                move |c, page| c.complete_call(pid, call, CallResult::Progress(page)),
+            ),
+            DriverCommand::Ping(call) => {
+                self.read(pid, |_| (), move |c, ()| c.complete_call(pid, call, CallResult::Done))
             }
-            DriverCommand::Ping(call) => self.read(pid, call, |_| CallResult::Done),
             DriverCommand::RequestPromises { call, to, request, timeout } => {
                 self.request_promises(pid, call, &to, request, timeout)
             }
@@ -730,11 +514,8 @@ impl Cluster {
                 let drained = self.step_gate(pid, &group, |gate, now, events| {
                     gate.begin_drain(now, events).and_then(|()| gate.end_drain(now, events))
                 });
-                let lease = self.process(pid).and_then(|process| process.leases.get(&group));
-                if let Some(token) = lease.and_then(|lease| lease.token).filter(|_| drained.is_ok())
-                {
-                    self.release_lease(pid, token);
-                    self.campaign_later(pid, &group, 0);
+                if drained.is_ok() {
+                    self.release_drained(pid, &group);
                 }
             }
             DriverCommand::WaitGracePeriod { call, group, timeout } => {
@@ -757,17 +538,18 @@ impl Cluster {
         }
     }
 
-    fn read(
+    /// Runs `query` at the ledger, and then passes its result to `on_result` in the process.
+    pub fn read<R: 'static>(
         &mut self,
         pid: Pid,
-        call: CallId,
-        query: impl FnOnce(&Cluster) -> CallResult + 'static,
+        query: impl FnOnce(&Cluster) -> R + 'static,
+        on_result: impl FnOnce(&mut Cluster, R) + 'static,
     ) {
         let delay_us = self.ledger_delay_us(pid);
         self.schedule(delay_us, move |c| {
             let result = query(c);
             let delay_us = c.ledger_delay_us(pid);
-            c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, result));
+            c.schedule_on(pid, delay_us, move |c| on_result(c, result));
         });
     }
 
@@ -814,34 +596,6 @@ impl Cluster {
             if !drops_response {
                 c.schedule_on(pid, delay_us, move |c| c.complete_call(pid, call, outcome));
             }
-        });
-    }
-
-    /// Closes a group's gate, and releases its lease after the last in-flight write.
-    fn withdraw(&mut self, pid: Pid, group: &str, is_deposed: bool) {
-        let Some(process) = self.process_mut(pid) else { return };
-        let Some(lease) = process.leases.remove(group) else { return };
-        if process.gates.contains_key(group) {
-            self.step_gate(pid, group, |gate, _, events| gate.reset(events)).unwrap();
-        }
-        let (group, req) = (group.to_owned(), lease.req);
-        match lease.token {
-            Some(token) if is_deposed => self.release_lease(pid, token),
-            Some(token) => self.release_when_drained(pid, group, token, lease.deadline_us),
-            None => {
-                let keys = group_lock_key(&group).into_iter().collect();
-                self.request(pid, Op::Cancel { keys, req }, |_, _| {});
-            }
-        }
-    }
-
-    fn release_when_drained(&mut self, pid: Pid, group: String, token: Token, deadline_us: u64) {
-        let gate = self.process(pid).and_then(|process| process.gates.get(&group));
-        if gate.is_none_or(|gate| gate.in_flight.is_empty()) || self.now_us >= deadline_us {
-            return self.release_lease(pid, token);
-        }
-        self.schedule_on(pid, 5_000, move |c| {
-            c.release_when_drained(pid, group, token, deadline_us)
         });
     }
 }
