@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import shutil
 import subprocess
 import sys
@@ -96,6 +97,12 @@ def addresses(servers: list[Server]) -> dict[str, tuple[str, int]]:
     return {server.name: (server.host, server.port) for server in servers}
 
 
+def give_id(server: Server) -> None:
+    """Gives a server the node ID that it would have from an earlier controller."""
+    node_id = hashlib.sha1(server.name.encode(), usedforsecurity=False).hexdigest()
+    server.command("CLUSTERX", "SETNODEID", node_id)
+
+
 def versions(servers: list[Server]) -> list[int]:
     return [int(server.command("CLUSTERX", "VERSION")) for server in servers]
 
@@ -109,7 +116,7 @@ def test_restart_resumes_the_primary_without_closing_it(
     servers: list[Server], store: tenure.Node
 ) -> None:
     a = servers[0]
-    a.command("CLUSTERX", "SETNODEID", a.id)
+    give_id(a)
     for _ in range(2):
         before = a.lease()["lease_grants"] + a.lease()["lease_renewals"]
         with Controller(addresses(servers), scaled(30), node=store):
@@ -191,7 +198,7 @@ def test_problem_that_no_failover_cures_is_reported(
     is_stale = "version" in problem
     a = start_server("a", [] if is_stale else ["gate.ttl_max_ms=200"])
     b = start_server("b", has_controller=True)
-    a.command("CLUSTERX", "SETNODEID", a.id)
+    give_id(a)
     if is_stale:
         a.set_nodes(9, (a, "master"))
     log: list[str] = []
