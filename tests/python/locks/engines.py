@@ -72,8 +72,8 @@ class Round:
         self.rng, self.name, self.nodes = rng, name, nodes
         # A lock service has only exclusive locks, and shows neither its queue nor its changes.
         self.has_ledger, self.bulk_sizes = has_ledger, bulk_sizes
-        has_lines = nodes[0].status()["engine"] in {"durable", "client"}
-        self.model = LockModel(has_lines=has_lines)
+        has_slots = nodes[0].status()["engine"] in {"durable", "client"}
+        self.model = LockModel(has_slots=has_slots)
         self.node, self.gates, self.serial = nodes[0], [], 0
         self.keys = [f"{name}/key/{letter}" for letter in "abc"]
         self.sessions = [self.node, self.new_session(0), self.new_session(-1)]
@@ -219,7 +219,8 @@ class Round:
 
     def can_queue(self, request):
         """The order of two waiters is known only where the first can be seen in the queue."""
-        if self.model.is_behind(request, self.model.unsent):
+        has_unsent = any(other.keys == request.keys for other in self.model.unsent)
+        if has_unsent and not self.model.has_slot_for(request):
             return False
         waiters = self.model.waiters(request.keys[0])
         return len(self.model.queue) < 32 if self.has_ledger else not waiters

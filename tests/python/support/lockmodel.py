@@ -30,10 +30,18 @@ class Request:
         return self.options.get("units", 1)
 
     @property
-    def line(self) -> tuple[int, str] | None:
-        """Identifies the requests of which a stored ledger's queue has only one at a time."""
-        is_in_line = not self.gate and len(self.keys) == 1 and self.mode == "exclusive"
-        return (id(self.session), self.keys[0]) if is_in_line else None
+    def slots(self) -> int:
+        """How many requests like this one its session keeps in a stored ledger's queue."""
+        return {"exclusive": 1, "shared": 64, "semaphore": SEMAPHORE_LIMIT // self.units}[self.mode]
+
+    def is_like(self, other: Request) -> bool:
+        """Returns whether two requests share their slots."""
+        return (
+            not (self.gate or other.gate)
+            and len(self.keys) == 1
+            and (self.session, self.keys, self.units) == (other.session, other.keys, other.units)
+            and all(self.options[n] == other.options[n] for n in ("mode", "renew", "lock_delay"))
+        )
 
 
 @dataclass(eq=False)
@@ -52,13 +60,13 @@ class Holding:
 class LockModel:
     """Locks that are served in the order of their requests."""
 
-    def __init__(self, *, has_lines: bool = False) -> None:
-        self.has_lines = has_lines
+    def __init__(self, *, has_slots: bool = False) -> None:
+        self.has_slots = has_slots
         self.holdings: list[Holding] = []
         self.ended: list[Holding] = []
         self.queue: list[Request] = []
         self.unsent: list[Request] = []
-        """Requests that wait in their session, behind another of their line."""
+        """Requests that wait in their session, until it has a slot for them."""
         self.delayed: set[str] = set()
         self._last_token: dict[str, int] = {}
 
@@ -68,15 +76,22 @@ class LockModel:
     def waiters(self, key: str) -> list[Request]:
         return [request for request in self.queue if key in request.keys]
 
-    def is_behind(self, request: Request, others: list[Request]) -> bool:
-        lines = [other.line for other in others]
-        return self.has_lines and request.line is not None and request.line in lines
+    def _like(self, request: Request, others: list[Request]) -> list[Request]:
+        return [other for other in others if self.has_slots and request.is_like(other)]
+
+    def has_slot_for(self, request: Request) -> bool:
+        return len(self._like(request, self.queue)) < request.slots
 
     def wait(self, request: Request) -> None:
-        (self.unsent if self.is_behind(request, self.queue) else self.queue).append(request)
+        (self.queue if self.has_slot_for(request) else self.unsent).append(request)
 
     def withdraw(self, request: Request) -> None:
-        (self.unsent if request in self.unsent else self.queue).remove(request)
+        """Removes a request. Each later one of its kind moves up into the previous slot."""
+        like = self._like(request, self.queue + self.unsent) or [request]
+        moving = like[like.index(request) :]
+        successors = dict(zip(moving, [*moving[1:], None], strict=True))
+        for requests in (self.queue, self.unsent):
+            requests[:] = filter(None, [successors.get(other, other) for other in requests])
 
     def is_grantable(self, request: Request) -> bool:
         """Returns whether the request fits beside the holders, and nobody waits ahead of it."""
