@@ -1,6 +1,7 @@
 //! Converts lock options to ledger types, and ledger outcomes to results.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use super::options::{LockTerms, Renew};
@@ -72,12 +73,16 @@ pub(crate) fn unexpected(outcome: Outcome) -> Error {
 pub(super) struct TokenSlot {
     result: Mutex<Option<Result<Token>>>,
     filled: Condvar,
+    /// A notification is a system call, and the caller has often read its response itself.
+    has_waiter: AtomicBool,
 }
 
 impl TokenSlot {
     pub(super) fn set(&self, result: Result<Token>) {
         *lock(&self.result) = Some(result);
-        self.filled.notify_one();
+        if self.has_waiter.load(SeqCst) {
+            self.filled.notify_one();
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -86,6 +91,7 @@ impl TokenSlot {
 
     /// Waits for the result. Returns `None` on timeout or interruption.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> Option<Result<Token>> {
+        self.has_waiter.store(true, SeqCst);
         let deadline = Deadline::after(timeout.unwrap_or(Duration::MAX));
         loop {
             let remaining = deadline.remaining();
