@@ -36,11 +36,12 @@ class Request:
 
     def is_like(self, other: Request) -> bool:
         """Returns whether two requests share their slots."""
+        names = ("mode", "units", "renew", "lock_delay")
         return (
             not (self.gate or other.gate)
             and len(self.keys) == 1
-            and (self.session, self.keys, self.units) == (other.session, other.keys, other.units)
-            and all(self.options[n] == other.options[n] for n in ("mode", "renew", "lock_delay"))
+            and (self.session, self.keys) == (other.session, other.keys)
+            and all(self.options.get(name) == other.options.get(name) for name in names)
         )
 
 
