@@ -243,8 +243,9 @@ class InProcessLock final : public detail::SessionLock {
 ///     orchestrator.set_distributed_lock(service).value();
 ///
 /// If a caller of tryAcquire() crashes or is partitioned, nobody else can acquire the lock until
-/// its TTL expires. release() and the destructor free the lock without waiting for the TTL. A lock
-/// that Tenure's Orchestrator holds for a job expires with that job's lease.
+/// its TTL expires. release() and the destructor free the lock without waiting for the TTL, unless
+/// the cluster has no quorum until the node closes. A lock that Tenure's Orchestrator holds for a
+/// job expires with that job's lease.
 class ClusterLock final : public detail::SessionLock {
  public:
   /// Whether open() accepts an in-memory node, whose locks exclude no other process.
