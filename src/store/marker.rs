@@ -1,9 +1,9 @@
 //! Detects that a node's data directory was wiped, replaced or rolled back.
 //!
-//! A node with such a directory would reissue fencing tokens that it has already issued. To prevent
-//! that, the node keeps a *marker*: a copy of its identity file (see `dir`), stored as
-//! `.NAME.tenure` in the parent directory. There the marker survives a wipe or restore of the data
-//! directory.
+//! A node with such a directory has forgotten its leases, and only its clock keeps it from
+//! reissuing fencing tokens. So the node keeps a *marker*: a copy of its identity file (see `dir`),
+//! stored as `.NAME.tenure` in the parent directory. There the marker survives a wipe or restore of
+//! the data directory.
 //!
 //! A standalone node rejects a directory that its marker contradicts. A cluster member opens it,
 //! because the other members may still have the data, and they decide whether it may join. Such a
@@ -131,7 +131,7 @@ impl Marker {
         ))
     }
 
-    /// Rejects the bootstrap of a cluster that would repeat the tokens of the marker's cluster.
+    /// Rejects the bootstrap of a cluster that could repeat the tokens of the marker's cluster.
     fn check_bootstrap(&self, directory: &Path) -> Result<()> {
         let (Some(stored), MarkerUse::Member { first_token, .. }) = (&self.stored, self.usage)
         else {
@@ -145,9 +145,9 @@ impl Marker {
             Status::DataLost,
             format!(
                 "cannot bootstrap a cluster: the marker file {} shows that {} has lost its data, \
-                 so fencing tokens would repeat; mount its disk, join the cluster with `seeds`, \
-                 restore a snapshot, or raise `first_token` to the last token issued; to start \
-                 again at token 1, delete the marker file",
+                 so fencing tokens could repeat; mount its disk, join the cluster with `seeds`, \
+                 restore a snapshot, or raise `first_token` to the last token issued; to rely on \
+                 the clock alone for new tokens, delete the marker file",
                 self.path().display(),
                 directory.display()
             ),

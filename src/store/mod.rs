@@ -64,8 +64,8 @@ pub trait LogStore: Send {
     fn sync(&mut self) -> Result<()>;
 
     /// Makes all appended records durable, so that they may be acknowledged. Unlike
-    /// [`LogStore::sync`], does not write the sync marker. The caller should call `sync` afterwards
-    /// to write the marker. Until then, recovery cannot distinguish corruption in these records
+    /// [`LogStore::sync`], does not write the sync proof. The caller should call `sync` afterwards
+    /// to write the proof. Until then, recovery cannot distinguish corruption in these records
     /// from a torn write.
     ///
     /// # Errors

@@ -450,7 +450,7 @@ impl StateStore for RedbState {
 mod tests {
     use super::*;
     use crate::base::{Rng, SeededRng};
-    use crate::store::crash_disk::{CrashDisk, DiskFault};
+    use crate::store::crash_disk::{CrashDisk, DiskFault, Garbage};
 
     fn snapshot(index: u64) -> (SnapshotHead, Vec<Vec<u8>>) {
         let head = SnapshotHead { index, clock_ms: index * 10 };
@@ -565,6 +565,39 @@ mod tests {
             }
         }
         assert!(rejected > 15, "only {rejected} of 150 bit flips hit live data");
+    }
+
+    /// redb keeps the previous commit too, and must not fall back to it.
+    #[test]
+    fn garbled_sector_never_yields_an_earlier_commit() {
+        for is_closed in [false, true] {
+            let disk = CrashDisk::new(1);
+            let state = RedbState::create(&disk, 5).unwrap();
+            save(&state, 3).unwrap();
+            save(&state, 4).unwrap();
+            for epoch in [6, 7] {
+                state.put_meta(&[("gate.a", &[epoch])]).unwrap();
+            }
+            if is_closed {
+                state.close();
+            }
+            let (disk, mut rejected) = (disk.power_cycle_synced_only(), 0);
+            for sector in disk.used_sectors(FILE) {
+                for garbage in Garbage::ALL {
+                    let disk = disk.copy();
+                    disk.garble_sector(FILE, sector, garbage);
+                    let opened = RedbState::open(&disk, 5, false);
+                    match opened.and_then(|s| Ok((s.get_meta("gate.a")?, load(&s)?))) {
+                        Ok(stored) => assert_eq!(stored, (Some(vec![7]), Some(4)), "{sector}"),
+                        Err(e) => {
+                            assert_eq!(e.status(), Status::DataCorrupt, "{sector}: {e}");
+                            rejected += 1;
+                        }
+                    }
+                }
+            }
+            assert!(rejected >= 6, "only {rejected} garbled sectors were in use");
+        }
     }
 
     #[test]

@@ -176,8 +176,10 @@ fn restart_restores_node_id_locks_and_epochs() {
     let killed = path.with_extension("killed");
     std::fs::create_dir(&killed).unwrap();
     std::fs::set_permissions(&killed, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
-    for file in std::fs::read_dir(&path).unwrap() {
-        let file = file.unwrap();
+    let mut files: Vec<_> = std::fs::read_dir(&path).unwrap().map(|file| file.unwrap()).collect();
+    // As after a crash, the sync proof must not be newer than the log.
+    files.sort_by_key(|file| file.file_name() != "wal.synced");
+    for file in files {
         std::fs::copy(file.path(), killed.join(file.file_name())).unwrap();
     }
     assert_eq!(node(&path).err().unwrap().status(), Status::DataLocked);

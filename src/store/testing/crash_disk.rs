@@ -1,5 +1,5 @@
-//! In-memory disk with fault injection: lost unsynced data, torn writes, `EIO`, a full disk and bit
-//! flips.
+//! In-memory disk with fault injection: lost unsynced data, torn writes, `EIO`, a full disk, bit
+//! flips and garbled sectors.
 //!
 //! Faults depend only on the seed and the call sequence, so a failing test can be reproduced from
 //! its seed.
@@ -14,6 +14,8 @@ use crate::store::disk::{Disk, DiskFile};
 
 /// Sector size, in bytes. Sector writes are atomic under power loss.
 const SECTOR: usize = 512;
+/// The unit in which a disk loses data that it has stored: a physical sector, in bytes.
+const PHYSICAL_SECTOR: usize = 4096;
 /// The unit in which a failed write or extension takes effect, as on a small ext4 volume.
 const BLOCK: u64 = 1024;
 
@@ -99,6 +101,20 @@ pub enum DiskFault {
     /// and a change of the directory may take effect despite `EIO`. A failed sync discards the data
     /// that it should have persisted.
     Errno(i32),
+}
+
+/// What a garbled sector contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Garbage {
+    /// Random bytes, as after a misdirected write.
+    Noise,
+    /// Zeros, as after the disk has remapped the sector. They look like space that was never used.
+    Zeros,
+}
+
+impl Garbage {
+    /// Every kind.
+    pub const ALL: [Garbage; 2] = [Garbage::Noise, Garbage::Zeros];
 }
 
 #[derive(Debug)]
@@ -336,6 +352,25 @@ impl CrashDisk {
     pub fn flip_bit(&self, name: &str, bit: u64) {
         let mut bytes = self.content(name);
         bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
+        self.put(name, &bytes);
+    }
+
+    /// Returns the numbers of the physical sectors of a file that contain more than zeros.
+    pub fn used_sectors(&self, name: &str) -> Vec<usize> {
+        let content = self.content(name);
+        let sectors = content.chunks(PHYSICAL_SECTOR).enumerate();
+        sectors.filter(|(_, bytes)| bytes.iter().any(|b| *b != 0)).map(|(at, _)| at).collect()
+    }
+
+    /// Durably overwrites one physical sector of a file, even if it has been synced.
+    pub fn garble_sector(&self, name: &str, sector: usize, garbage: Garbage) {
+        let mut bytes = self.content(name);
+        for byte in bytes.chunks_mut(PHYSICAL_SECTOR).nth(sector).unwrap() {
+            *byte = match garbage {
+                Garbage::Noise => self.state().rng.next_u64() as u8,
+                Garbage::Zeros => 0,
+            };
+        }
         self.put(name, &bytes);
     }
 

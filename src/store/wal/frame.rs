@@ -15,10 +15,6 @@
 //! fields distinguish a torn write from corruption: a crash may lose any subset of the last round's
 //! frames. But a round starts only after the previous round is synced, so a valid frame proves that
 //! everything before its `round_start` offset was synced.
-//!
-//! Each sync is followed by a sync marker ([`WalFrameKind::Synced`]). The marker starts a new
-//! round, and so proves that the preceding round was synced. The marker is not synced itself, so it
-//! survives a process crash but may be lost in a power failure.
 
 use crate::base::{Error, Result, Status};
 
@@ -43,8 +39,8 @@ pub(super) enum WalFrameKind {
     Next = 5,
     /// Clean shutdown after entry `index`.
     Close = 6,
-    /// Sync marker, which starts a new round. All earlier frames are durable, and `index` is the
-    /// last entry.
+    /// Starts a new round after entry `index`. Only releases before 0.4, which have no sync proof,
+    /// write it, after each sync.
     Synced = 7,
 }
 

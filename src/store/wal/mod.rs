@@ -9,8 +9,8 @@
 //! the end of the full segment, and syncs that segment. Only then does the log start writing to the
 //! new segment. A `Next` frame without a following segment therefore shows that a segment is
 //! missing, and only the last segment with data can have a torn tail. After each sync the log
-//! writes a *sync marker*, a frame which shows that the earlier frames were synced. The marker lets
-//! recovery distinguish corruption of synced frames from a torn write.
+//! records its end in the *sync proof*, a separate file. The proof lets recovery distinguish
+//! corruption of the last synced frames from a torn write.
 //!
 //! A failed write or sync *poisons* the log: every later write or sync fails. Retrying would be
 //! unsafe, because the kernel may have discarded the dirty pages. A full disk does not poison the
@@ -18,9 +18,10 @@
 //! batch larger than [`LogStore::max_batch`], which may need more than one new segment. This relies
 //! on the file system overwriting segments in place.
 //!
-//! See `frame` for the file format and `recover` for crash recovery.
+//! See `frame` for the file format, `proof` for the sync proof and `recover` for crash recovery.
 
 mod frame;
+mod proof;
 mod recover;
 mod segment;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use self::frame::{SEGMENT_HEADER, WalFrame, WalFrameKind, decode_frame, encode_frame, frame_size};
+use self::proof::{LogOffset, SyncProof};
 use self::segment::{Segment, SegmentFactory, SegmentSlot};
 use super::disk::Disk;
 use super::{LogStore, SyncTimes, lock};
@@ -40,10 +42,10 @@ use crate::base::{Error, Result, Rng, Status};
 pub use self::recover::WalRecovery;
 pub use self::segment::SegmentPreparation;
 
-/// Bytes per segment that are not available for records: the segment header, six frame headers, and
-/// 16 bytes for the body of the `Start` frame and for padding. The six frames are `Start`, `Next`,
-/// one record, one purge, and two sync markers: one after the record and one after the purge.
-const OVERHEAD: usize = SEGMENT_HEADER + 6 * frame::FRAME_HEADER + 16;
+/// Bytes per segment that are not available for records: the segment header, five frame headers,
+/// and 16 bytes for the body of the `Start` frame and for padding. The five frames are `Start`, one
+/// record, `Purge`, `Close` and `Next`.
+const OVERHEAD: usize = SEGMENT_HEADER + 5 * frame::FRAME_HEADER + 16;
 
 /// Maximum record size, in bytes. A record that does not fit in a normal segment gets a larger
 /// segment.
@@ -76,10 +78,11 @@ pub struct Wal {
     round: u64,
     /// Offset of the first frame written since the last sync, if any.
     round_start: Option<u32>,
-    /// Whether frames other than a sync marker have been written since the last sync.
+    /// Whether frames have been written since the last sync.
     unsynced: bool,
-    /// Whether the marker for the last sync has yet to be written.
-    unmarked: bool,
+    /// Whether the proof of the last sync has yet to be written.
+    unproven: bool,
+    proof: SyncProof,
     locations: VecDeque<EntryLocation>,
     first: u64,
     buffer: Vec<u8>,
@@ -107,6 +110,7 @@ impl Wal {
         segment_bytes: u64,
         mut rng: Box<dyn Rng>,
     ) -> Result<Wal> {
+        let (proof, _) = SyncProof::open(disk.clone(), disk_id)?;
         let factory = Arc::new(SegmentFactory {
             disk,
             disk_id,
@@ -115,7 +119,7 @@ impl Wal {
         });
         let first =
             factory.create(&mut SegmentSlot::default(), 1, rng.next_u64(), segment_bytes)?;
-        Ok(Wal {
+        let mut wal = Wal {
             factory,
             salts: SaltRng(rng),
             segments: VecDeque::from([first]),
@@ -124,13 +128,16 @@ impl Wal {
             round: 1,
             round_start: None,
             unsynced: false,
-            unmarked: false,
+            unproven: false,
+            proof,
             locations: VecDeque::new(),
             first: 1,
             buffer: Vec::new(),
             failure: None,
             sync_times: Arc::default(),
-        })
+        };
+        wal.proof.ensure_file(wal.synced_end()?)?;
+        Ok(wal)
     }
 
     /// Returns the log's sync latency statistics, which every later sync updates.
@@ -275,17 +282,16 @@ impl Wal {
         drop(slot);
         self.segments.push_back(ready);
         self.position = SEGMENT_HEADER as u64;
-        Ok(())
+        self.proof.ensure_file(self.synced_end()?)
     }
 
-    /// Returns whether `size` more bytes of frames fit in the active segment, leaving space for
-    /// their sync marker and the `Next` frame. Entries and truncations also leave space for a
-    /// purge, because purging is the only way to reclaim space when no new segment can be
-    /// allocated.
+    /// Returns whether `size` more bytes of frames fit in the active segment, leaving space for the
+    /// `Close` and `Next` frames. Entries and truncations also leave space for a purge, because
+    /// purging is the only way to reclaim space when no new segment can be allocated.
     fn fits(&self, kind: WalFrameKind, size: usize) -> Result<bool> {
         let start = if self.is_at_start() { frame_size(8) } else { 0 };
         let headroom = match kind {
-            WalFrameKind::Entry | WalFrameKind::Truncate => 4,
+            WalFrameKind::Entry | WalFrameKind::Truncate => 3,
             WalFrameKind::Purge => 2,
             WalFrameKind::Start
             | WalFrameKind::Next
@@ -304,21 +310,22 @@ impl Wal {
             return Err(self.poison(Error::io(format_args!("cannot sync {}", name.display()), &e)));
         }
         self.round += 1;
-        (self.round_start, self.unsynced, self.unmarked) = (None, false, true);
+        (self.round_start, self.unsynced, self.unproven) = (None, false, true);
         Ok(())
     }
 
-    /// Writes a sync marker after the synced frames, so that recovery can distinguish corruption in
-    /// them from a torn write. The marker itself is not synced.
-    fn mark_synced(&mut self) -> Result<()> {
-        if !std::mem::take(&mut self.unmarked)
-            || self.is_at_start()
-            || !self.fits(WalFrameKind::Synced, frame_size(0))?
-        {
+    /// Returns the end of the log, all of which must be durable.
+    fn synced_end(&self) -> Result<LogOffset> {
+        debug_assert!(self.round_start.is_none(), "every frame has been synced");
+        Ok(LogOffset { segment: self.active()?.number, offset: self.position })
+    }
+
+    /// Writes the proof of the last sync, unless it has been written already.
+    fn prove_sync(&mut self) -> Result<()> {
+        if !std::mem::take(&mut self.unproven) {
             return Ok(());
         }
-        self.stage(WalFrameKind::Synced, self.last_index(), &[])?;
-        self.flush()
+        self.proof.write(self.synced_end()?).map_err(|e| self.poison(e))
     }
 
     fn is_at_start(&self) -> bool {
@@ -419,7 +426,7 @@ impl LogStore for Wal {
 
     fn sync(&mut self) -> Result<()> {
         self.sync_data()?;
-        self.mark_synced()
+        self.prove_sync()
     }
 
     fn sync_data(&mut self) -> Result<()> {
@@ -445,7 +452,7 @@ impl LogStore for Wal {
             slot.retired.extend(self.segments.pop_front());
         }
         drop(slot);
-        self.mark_synced()
+        self.prove_sync()
     }
 
     fn read(
@@ -517,6 +524,8 @@ impl LogStore for Wal {
         self.write(WalFrameKind::Close, last, &[&[]])?;
         self.sync_frames()?;
         self.failure = Some(Error::new(Status::Closed, "already closed"));
-        Ok(())
+        self.proof.ensure_file(self.synced_end()?)?;
+        self.prove_sync()?;
+        self.proof.sync()
     }
 }

@@ -14,17 +14,18 @@
 //! 3. Scan the rest of that segment. Look for a valid frame whose round starts beyond the offset at
 //!    which step 2 stopped. A round starts only after the previous round is synced, so such a frame
 //!    proves that the invalid bytes had been synced: the log is corrupt. The log is also corrupt if
-//!    the next segment begins with a valid frame. Otherwise the tail is a torn write and is
-//!    discarded.
+//!    the next segment begins with a valid frame. It is corrupt too if it ends before the sync
+//!    proof. Otherwise the tail is a torn write and is discarded.
 //! 4. Check that no unpurged entry is missing from the start of the log.
-//! 5. Rewrite and sync the last round, which may exist only in the page cache, and then write a
-//!    sync marker.
+//! 5. Rewrite and sync the last round, which may exist only in the page cache, and then write the
+//!    sync proof.
 //!
 //! A torn tail is not erased. New frames use a higher round number than any frame found, so a later
 //! recovery cannot mistake the leftovers for a continuation of the log.
 //!
-//! One case is ambiguous: if the last round has no sync marker, for example after a power failure,
-//! corruption within that round is indistinguishable from a torn write.
+//! One case is ambiguous: a power failure or a full disk can lose the latest sync proofs.
+//! Corruption that reaches from beyond the surviving proof into the last round is then
+//! indistinguishable from a torn write.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use std::sync::Arc;
 use super::frame::{
     SEGMENT_HEADER, SegmentHeader, WalFrame, WalFrameKind, decode_frame, frame_size,
 };
+use super::proof::{self, LogOffset, SyncProof};
 use super::segment::{Segment, SegmentFactory, TEMPORARY_FILE, file_name, file_number};
 use super::{EntryLocation, SaltRng, Wal};
 use crate::base::{Error, Result, Rng, Status};
@@ -55,9 +57,6 @@ struct Replay {
     first: u64,
     purged: u64,
     closed: bool,
-    /// Whether the last frame is a `Synced` or `Close` frame, in which case recovery need not write
-    /// a sync marker.
-    has_sync_marker: bool,
 }
 
 impl Replay {
@@ -77,7 +76,6 @@ impl Replay {
     /// Applies a frame. Returns `false` if it is inconsistent with the preceding frames.
     fn apply(&mut self, frame: &WalFrame<'_>, location: EntryLocation) -> bool {
         self.closed = frame.kind == WalFrameKind::Close;
-        self.has_sync_marker = matches!(frame.kind, WalFrameKind::Close | WalFrameKind::Synced);
         match frame.kind {
             WalFrameKind::Start => {
                 let Ok(purged) = frame.body.try_into().map(u64::from_le_bytes) else {
@@ -274,6 +272,17 @@ impl Wal {
         if end.continued {
             return Err(lost(active.number + 1, "missing from the end of the log"));
         }
+        let intact_end = LogOffset { segment: active.number, offset: end.position as u64 };
+        let (proof, proven_end) = SyncProof::open(disk.clone(), disk_id)?;
+        if proven_end.is_some_and(|proven_end| intact_end < proven_end) {
+            let reason = format!(
+                "{}: corrupt frame at byte {}, which {} shows to have been synced",
+                at(intact_end.segment),
+                intact_end.offset,
+                proof::FILE
+            );
+            return Err(Error::new(Status::DataCorrupt, reason));
+        }
         if replay.first == 0 {
             // The log has no frames, so it must be newly created and start at segment 1.
             replay.first = 1;
@@ -330,14 +339,16 @@ impl Wal {
             round: end.round + 1,
             round_start: None,
             unsynced: false,
-            unmarked: !replay.has_sync_marker,
+            unproven: proven_end != Some(intact_end),
+            proof,
             locations: replay.locations,
             first: replay.first,
             buffer: Vec::new(),
             failure: None,
             sync_times: Arc::default(),
         };
-        wal.mark_synced()?;
+        wal.proof.ensure_file(intact_end)?;
+        wal.prove_sync()?;
         Ok((wal, WalRecovery { clean: replay.closed }))
     }
 }

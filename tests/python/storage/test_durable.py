@@ -87,8 +87,8 @@ def test_foreign_directory_is_rejected(data_dir):
 
 
 def test_directory_with_a_missing_file_is_rejected(data_dir):
-    with tenure.Node(data_dir=data_dir) as node:
-        node.acquire("k").release()
+    with tenure.Node(data_dir=data_dir) as node, node.lock("k") as first:
+        pass
     logs = sorted(data_dir.glob("wal-*"))
     # Removing only the last log file loses nothing: it is preallocated and still empty.
     for lost in ([data_dir / "identity"], [data_dir / "state.redb"], logs[:1], logs):
@@ -103,7 +103,31 @@ def test_directory_with_a_missing_file_is_rejected(data_dir):
         for path, content in kept.items():
             path.write_bytes(content)
     with tenure.Node(data_dir=data_dir) as node, node.lock("k") as grant:
-        assert grant.token > 1
+        assert grant.token > first.token
+
+
+@pytest.mark.parametrize("ending", ["node.close()", "os.kill(os.getpid(), 9)"])
+def test_node_with_a_bad_last_sector_is_rejected_and_starts_over(data_dir, program, ending):
+    code = (
+        "import os, sys, tenure\n"
+        "node = tenure.Node(data_dir=sys.argv[1])\n"
+        "grants = [node.acquire(f'k{i}') for i in range(50)]\n"
+        "print(grants[-1].token, flush=True)\n"
+    )
+    last = int(program(code + ending, str(data_dir)).stdout)
+    log = min(data_dir.glob("wal-*"))
+    content = bytearray(log.read_bytes())
+    # The sector of the last grant but one, whose sync the last grant has followed.
+    start = content.index(b"k48") // 4096 * 4096
+    content[start:] = bytes(len(content) - start)
+    log.write_bytes(content)
+    with pytest.raises(tenure.errors.DataCorruptError, match=f"{log}: .*marker file"):
+        tenure.Node(data_dir=data_dir)
+
+    data_dir.rename(data_dir.with_name("damaged"))
+    data_dir.with_name(f".{data_dir.name}.tenure").unlink()
+    with tenure.Node(data_dir=data_dir) as node, node.lock("k") as grant:
+        assert grant.token > last
 
 
 def test_unusable_data_dir_is_left_untouched(tmp_path):

@@ -1,5 +1,7 @@
 //! Tests of the write-ahead log under injected disk faults.
 
+mod sectors;
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -259,7 +261,7 @@ fn corruption_of_the_last_synced_record_is_not_a_torn_write() {
             }
         }
         let location = wal.location(wal.last_index()).unwrap();
-        let (from, to) = (u64::from(location.offset), wal.position - frame_size(0) as u64);
+        let (from, to) = (u64::from(location.offset), wal.position);
         drop(wal);
         assert!(to > from);
         for bit in from * 8..to * 8 {
@@ -276,24 +278,24 @@ fn corruption_of_the_last_synced_record_is_not_a_torn_write() {
     }
 }
 
-/// After each sync, the log writes a sync marker. The marker is not synced itself. A power failure
+/// After each sync, the log writes the sync proof. The proof is not synced itself. A power failure
 /// may lose it, but loses no record.
 #[test]
-fn sync_flushes_once_and_a_lost_marker_loses_no_record() {
+fn sync_flushes_once_and_a_lost_proof_loses_no_record() {
     let disk = CrashDisk::new(11);
     let mut wal = create(&disk, 11).unwrap();
     wal.append(1, &[b"one"]).unwrap();
     let before = disk.ops();
     wal.sync().unwrap();
     wal.sync().unwrap();
-    assert_eq!(disk.ops() - before, 2, "one sync and one marker write");
+    assert_eq!(disk.ops() - before, 2, "one sync and one write of the proof");
     let (wal, _) = open(&disk.power_cycle()).unwrap();
     assert_eq!(wal.last_index(), 1);
     let failing = CrashDisk::new(12);
     let mut wal = create(&failing, 12).unwrap();
     wal.append(1, &[b"one"]).unwrap();
     failing.schedule_fault(1, DiskFault::Errno(libc::EIO));
-    assert_eq!(wal.sync().unwrap_err().status(), Status::Io, "the marker write fails");
+    assert_eq!(wal.sync().unwrap_err().status(), Status::Io, "the write of the proof fails");
     assert_eq!(wal.append(2, &[b"two"]).unwrap_err().status(), Status::Poisoned);
 }
 
@@ -379,8 +381,9 @@ fn failed_write_or_sync_poisons_the_log() {
 #[test]
 fn append_on_a_full_disk_fails_atomically_and_can_be_retried() {
     let disk = CrashDisk::new(7);
-    disk.set_capacity(SEGMENT);
     let mut wal = create(&disk, 7).unwrap();
+    disk.set_capacity(disk.used());
+    let files = disk.list().unwrap();
     let big = vec![1; 900];
     let mut i = 1;
     let e = loop {
@@ -391,7 +394,7 @@ fn append_on_a_full_disk_fails_atomically_and_can_be_retried() {
     };
     assert_eq!(e.status(), Status::Limit);
     assert_eq!(wal.last_index(), i - 1);
-    assert_eq!(disk.list().unwrap().len(), 1, "no partial segment remains");
+    assert_eq!(disk.list().unwrap(), files, "no partial segment remains");
     wal.append(i, &[b"a small one still fits"]).unwrap();
     disk.set_capacity(3 * SEGMENT);
     wal.append(i + 1, &[&big]).unwrap();
