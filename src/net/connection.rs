@@ -19,13 +19,13 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::base::account::{Account, Charge, Holding};
 use crate::base::codec::EnvelopeKind;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, watch};
 
 use super::breaker::CircuitBreaker;
 use super::budget::MemoryBudget;

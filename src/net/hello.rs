@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
+use crate::base::codec::{self, AppendedFlag, Decode, Encode, EnvelopeKind};
 use crate::base::text::truncated;
 use crate::base::{Error, FeatureLevel, NodeId, Result, Status};
 
@@ -126,6 +126,8 @@ pub struct Hello {
     /// The address on which the sender accepts only clients, or empty if the sender has no such
     /// address. A client sends its host and process ID instead, for listings.
     pub address: String,
+    /// Whether the sender is a member that has an `acl_file`.
+    pub has_acl_file: AppendedFlag,
 }
 
 impl Hello {
@@ -366,16 +368,17 @@ pub(super) mod tests {
             class: ConnectionClass::Bulk,
             to: Some("b".into()),
             address: "x:1".into(),
+            has_acl_file: AppendedFlag(true),
         }
     }
 
     #[test]
     fn golden_bytes() {
         let bytes = hello("a").encode(EnvelopeKind::NetHello).unwrap();
-        assert_eq!(bytes[..8], [0x54, 0x4e, 1, 32, 19, 0, 0, 0]);
+        assert_eq!(bytes[..8], [0x54, 0x4e, 1, 32, 20, 0, 0, 0]);
         assert_eq!(
             bytes[12..],
-            [1, 1, 1, b'c', 0, 0, 1, b'a', 0, 1, 2, 1, 1, 1, b'b', 3, b'x', b':', b'1'][..]
+            [1, 1, 1, b'c', 0, 0, 1, b'a', 0, 1, 2, 1, 1, 1, b'b', 3, b'x', b':', b'1', 1][..]
         );
         let rejection =
             ConnectionRejection::new(ConnectionRejectionReason::DuplicateNode, "t").encode();
@@ -432,6 +435,16 @@ pub(super) mod tests {
         }
         let long = Hello { cluster: "x".repeat(5000), ..hello("a") };
         assert_eq!(long.encode(EnvelopeKind::NetHello).unwrap_err().status(), Status::Limit);
+    }
+
+    #[test]
+    fn hello_of_an_earlier_release_has_no_acl_file() {
+        let (kind, mut shorter) = (EnvelopeKind::NetHello, Vec::new());
+        let message = hello("a").encode(kind).unwrap();
+        codec::seal_into(kind, &[&message[codec::HEADER..message.len() - 1]], &mut shorter)
+            .unwrap();
+        let expected = Hello { has_acl_file: AppendedFlag(false), ..hello("a") };
+        assert_eq!(Hello::decode(kind, &shorter).unwrap(), expected);
     }
 
     #[test]

@@ -43,6 +43,8 @@ mod names;
 mod peer;
 mod peer_certificates;
 mod protocol_check;
+mod renewal;
+mod revocations;
 mod seal;
 mod secret;
 mod servers;
@@ -62,14 +64,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::base::code::code_enum;
 use crate::base::pending::PendingConnections;
 use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
-use crate::base::{CollectTree, Error, FeatureLevel, NodeId, Result, Rng, Status, task};
+use crate::base::{CollectTree, Error, FeatureLevel, NodeId, Result, Rng, Status, task, watch};
 
 pub use admin::AdminCommand;
 pub use breaker::BreakerSettings;
@@ -89,14 +91,18 @@ pub use hello::{
 };
 pub use peer::{LinkState, Peer};
 pub use peer_certificates::ClientCertificate;
+pub use renewal::{NextRenewal, is_renewal_due};
+pub use revocations::Revocations;
 pub use seal::{DatagramSealer, ENVELOPE};
 pub use secret::Secret;
 pub use socket::TcpOptions;
 #[cfg(test)]
 pub(crate) use testing::simulated_network;
-pub use tls::{Tls, TlsFiles, TlsOwner, certified_name, parse_private_key};
+pub use tls::{
+    Tls, TlsFiles, TlsOwner, certified_name, check_certificate, parse_private_key,
+    parse_signing_key,
+};
 pub use transport::{Duplex, InputWatch, Tcp, Transport, TransportListener};
-pub(crate) use trust::EXPIRY_WARNING_S;
 pub use trust::{CertificateUsage, ChainExpiry, ChainLink, check_external_chain};
 
 /// Transport security mode.
@@ -223,10 +229,14 @@ pub struct NetStatus {
     pub certificate_expires_s: Option<i64>,
     /// The certificate in that chain that expires first.
     pub certificate_link: Option<ChainLink>,
-    /// The clients that were recently rejected as expired, and those that expire next.
+    /// The certificate in that chain that must be renewed next.
+    pub certificate_renewal: Option<NextRenewal>,
+    /// The clients that were recently rejected as expired, and those that must renew next.
     pub client_certificates: Vec<ClientCertificate>,
     /// The error from the last certificate reload, or `None` if it succeeded.
     pub reload_error: Option<String>,
+    /// The list of `tls_revoked`, or `None` without TLS.
+    pub revocations: Option<Revocations>,
     /// Number of open connections.
     pub connections: usize,
     /// Total number of connections established, incoming and outgoing.
@@ -615,8 +625,10 @@ impl Net {
             security: shared.security.mode(),
             certificate_expires_s: shared.tls().map(|tls| tls.own_expiry().expires_s(tls.now())),
             certificate_link: shared.tls().map(|tls| tls.own_expiry().link),
+            certificate_renewal: shared.tls().map(Tls::own_renewal),
             client_certificates: self.client_certificates(),
             reload_error: shared.tls().and_then(Tls::reload_error),
+            revocations: shared.tls().and_then(Tls::revocations),
             connections: lock(&shared.connections).len(),
             established: shared.last_connection_id.load(Relaxed),
             unreachable: shared

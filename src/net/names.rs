@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::transport::Transport;
-use crate::base::{Error, Result, Status, task};
+use crate::base::{Error, Result, Status, task, watch};
 
 /// DNS lookup timeout. A resolver waits 5 s before it retries an unresponsive server, so this
 /// timeout allows for several retries.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::renewal::NextRenewal;
 use super::tls::SignedCertificate;
 use super::trust::{ChainEntry, ChainLink};
 use super::{
@@ -31,6 +32,15 @@ pub struct ClientCertificate {
     pub expires_s: i64,
     /// The certificate in the chain that expires first.
     pub link: ChainLink,
+    /// Members before 0.4 omit it.
+    renewal: Option<NextRenewal>,
+}
+
+impl ClientCertificate {
+    /// Returns the certificate in the chain that must be renewed next.
+    pub fn renewal(&self) -> NextRenewal {
+        self.renewal.unwrap_or(NextRenewal::of_unknown_lifetime(self.link, self.expires_s))
+    }
 }
 
 /// For each client that was rejected as expired, the expired certificate and the time of the last
@@ -87,28 +97,29 @@ impl Net {
         }
     }
 
-    /// Returns the expired clients, and then the connected clients that expire first.
+    /// Returns the expired clients, and then the connected clients that must renew first.
     pub(super) fn client_certificates(&self) -> Vec<ClientCertificate> {
         let Some(tls) = self.0.tls() else { return Vec::new() };
         let time = tls.now();
-        let describe = |name: &String, expiry: ChainEntry| ClientCertificate {
+        let describe = |name: &String, expiry: ChainEntry, renewal| ClientCertificate {
             name: name.clone(),
             expires_s: expiry.expires_s(time),
             link: expiry.link,
+            renewal: Some(renewal),
         };
         let mut clients: Vec<_> = lock(&self.0.expired_clients)
             .iter()
-            .map(|(name, (expiry, _))| describe(name, *expiry))
+            .map(|(name, (expiry, _))| describe(name, *expiry, expiry.renewal(time)))
             .collect();
         let limit = clients.len() + CLIENTS_SHOWN;
         for connection in self.connections() {
             if let Some(peer) = &connection.remote().certificate
                 && let Party::Client(name) = &peer.identity.party
             {
-                clients.push(describe(name, tls.peer_expiry(peer)));
+                clients.push(describe(name, tls.peer_expiry(peer), tls.peer_renewal(peer)));
             }
         }
-        clients.sort_by_key(|client| client.expires_s);
+        clients.sort_by_key(|client| client.renewal().urgency());
         let mut seen = BTreeSet::new();
         clients.into_iter().filter(|client| seen.insert(client.name.clone())).take(limit).collect()
     }

@@ -11,12 +11,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
@@ -24,14 +25,17 @@ use tokio::sync::watch;
 use crate::base::permissions::Protection;
 use crate::base::sync::lock;
 use crate::base::user_file::UserFile;
-use crate::base::{Clock, Error, NodeId, Result, Status};
+use crate::base::{Clock, Error, NodeId, Result, Status, SystemClock};
 
 use super::cert::{Certificate, Fingerprint};
 use super::hello::Party;
+use super::renewal::NextRenewal;
+use super::revocations::{RevocationHistory, Revocations};
 use super::trust::{CertificateUsage, ChainEntry, SignedChain, Trust, unix_time};
 use super::verifier::ChainVerifier;
 
 const ALPN: &[u8] = b"tenure/1";
+const OTHER_KEY: &str = "the private key does not match the certificate";
 const UNSUPPORTED_KEY: &str = "the private key is invalid or unsupported; use ECDSA with P-256 or \
                                P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
@@ -74,11 +78,11 @@ impl TlsOwner {
     /// Applies the checks that a peer would apply to this process's chain.
     fn verify(
         &self,
-        key: &CertifiedKey,
+        chain: &[CertificateDer<'_>],
         trust: &Trust,
         now: UnixTime,
     ) -> std::result::Result<SignedChain, String> {
-        let own = SignedCertificate::verify(&key.cert, trust, CertificateUsage::Client, now)?;
+        let own = SignedCertificate::verify(chain, trust, CertificateUsage::Client, now)?;
         if own.identity.cluster != self.cluster || own.identity.party != self.party {
             return Err(format!(
                 "the certificate is for {}, but this is {} of cluster {}",
@@ -86,7 +90,7 @@ impl TlsOwner {
             ));
         }
         if self.listens {
-            SignedCertificate::verify(&key.cert, trust, CertificateUsage::Server, now)?;
+            SignedCertificate::verify(chain, trust, CertificateUsage::Server, now)?;
         }
         trust.check(&own.chain, now).map(|()| own.chain)
     }
@@ -138,6 +142,7 @@ pub struct Tls {
     /// serializes reloads.
     stamps: Mutex<Option<Vec<Option<FileStamp>>>>,
     reload_error: Mutex<Option<Error>>,
+    revocations: Mutex<RevocationHistory>,
     /// Number of reloads that have applied all files.
     reloads: AtomicU64,
 }
@@ -215,14 +220,26 @@ fn load_revoked(files: &TlsFiles) -> Result<HashSet<Fingerprint>> {
     })
 }
 
-fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_slice_iter(&read(path, Protection::Integrity)?)
+fn parse_certificates(pem: &[u8]) -> std::result::Result<Vec<CertificateDer<'static>>, String> {
+    let certificates = CertificateDer::pem_slice_iter(pem)
         .collect::<std::result::Result<Vec<_>, _>>()
-        .map_err(|e| invalid(path, e))?;
+        .map_err(|error| error.to_string())?;
     if certificates.is_empty() {
-        return Err(invalid(path, "the file contains no certificate"));
+        return Err("the file contains no certificate".to_owned());
     }
     Ok(certificates)
+}
+
+fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    parse_certificates(&read(path, Protection::Integrity)?).map_err(|cause| invalid(path, cause))
+}
+
+fn parse_trust(pem: &[u8]) -> std::result::Result<Trust, String> {
+    let mut trust = Trust::default();
+    for root in parse_certificates(pem)? {
+        trust.add_root(&root).map_err(|error| error.to_string())?;
+    }
+    Ok(trust)
 }
 
 /// Returns the name of the member or client that the certificate in `path` identifies. The
@@ -254,17 +271,47 @@ pub fn parse_private_key(pem: &[u8]) -> std::result::Result<PrivateKeyDer<'stati
     }
 }
 
+/// Like [`parse_private_key`], but returns a key that signs.
+///
+/// # Errors
+/// See [`parse_private_key`].
+pub fn parse_signing_key(pem: &[u8]) -> std::result::Result<Arc<dyn SigningKey>, &'static str> {
+    any_supported_type(&parse_private_key(pem)?).map_err(|_| UNSUPPORTED_KEY)
+}
+
+/// Applies the checks of [`Tls::open`] to the contents of `tls_cert`, and to those of `tls_key` and
+/// `tls_ca` if they are at hand. The owner is whoever the certificate names.
+///
+/// # Errors
+/// The cause for which that member or client would not start.
+pub fn check_certificate(
+    chain: &[u8],
+    key: Option<&[u8]>,
+    ca: Option<&[u8]>,
+) -> std::result::Result<(), String> {
+    let chain = parse_certificates(chain)?;
+    let Certificate { cluster, party } =
+        Certificate::parse(&chain[0]).map_err(|error| error.message().to_owned())?;
+    if let Some(key) = key {
+        let pair = CertifiedKey::new(chain.clone(), parse_signing_key(key)?);
+        pair.keys_match().map_err(|_| OTHER_KEY)?;
+    }
+    let Some(ca) = ca else { return Ok(()) };
+    let trust = parse_trust(ca).map_err(|cause| format!("cannot load the CA: {cause}"))?;
+    let owner = TlsOwner { cluster, listens: matches!(party, Party::Node(_)), party };
+    owner.verify(&chain, &trust, unix_time(&SystemClock)).map(drop)
+}
+
 fn load_key(files: &TlsFiles) -> Result<Arc<CertifiedKey>> {
     let chain = load_certificates(&files.certificate)?;
-    let key = parse_private_key(&read(&files.key, Protection::Secret)?)
+    let signer = parse_signing_key(&read(&files.key, Protection::Secret)?)
         .map_err(|cause| invalid(&files.key, cause))?;
-    let signer = any_supported_type(&key).map_err(|_| invalid(&files.key, UNSUPPORTED_KEY))?;
     let key = CertifiedKey::new(chain, signer);
     key.keys_match().map_err(|error| match error {
         rustls::Error::InvalidCertificate(cause) => {
             invalid(&files.certificate, format_args!("invalid certificate: {cause}"))
         }
-        _ => invalid(&files.key, "the private key does not match the certificate"),
+        _ => invalid(&files.key, OTHER_KEY),
     })?;
     Ok(Arc::new(key))
 }
@@ -277,13 +324,11 @@ fn configure(
     key: Arc<CertifiedKey>,
     revoked: HashSet<Fingerprint>,
 ) -> Result<LoadedCertificates> {
-    let mut trust = Trust::default();
-    for root in load_certificates(&files.ca)? {
-        trust.add_root(&root).map_err(|e| invalid(&files.ca, e))?;
-    }
+    let mut trust = parse_trust(&read(&files.ca, Protection::Integrity)?)
+        .map_err(|cause| invalid(&files.ca, cause))?;
     trust.revoked = revoked;
     let own = owner
-        .verify(&key, &trust, unix_time(&**clock))
+        .verify(&key.cert, &trust, unix_time(&**clock))
         .map_err(|cause| invalid(&files.certificate, cause))?;
 
     #[expect(deprecated, reason = "aws-lc-rs would add 4 MB")]
@@ -322,6 +367,10 @@ impl Tls {
     pub fn open(files: TlsFiles, owner: TlsOwner, clock: Arc<dyn Clock>) -> Result<Tls> {
         let stamps = Mutex::new(Some(files.stamps()));
         let loaded = configure(&files, &owner, &clock, load_key(&files)?, load_revoked(&files)?)?;
+        let modified_s = files.revoked.as_ref().and_then(|path| fs::metadata(path).ok());
+        let modified_s = modified_s.map_or(0, |file| u64::try_from(file.mtime()).unwrap_or(0));
+        let modified = Duration::from_secs(modified_s.min(unix_time(&*clock).as_secs()));
+        let revocations = Mutex::new(RevocationHistory::new(&loaded.trust.revoked, modified));
         let loaded = watch::Sender::new(loaded);
         Ok(Tls {
             files,
@@ -330,6 +379,7 @@ impl Tls {
             loaded,
             stamps,
             reload_error: Mutex::default(),
+            revocations,
             reloads: AtomicU64::new(0),
         })
     }
@@ -357,6 +407,7 @@ impl Tls {
         let mut loaded_stamps = lock(&self.stamps);
         let stamps = self.files.stamps();
         let (loaded, error) = self.read_files();
+        lock(&self.revocations).record(&loaded.trust.revoked, self.since_epoch());
         let roots = CaRemoval(loaded.trust.root_fingerprints());
         let keeps_roots = roots.0.is_superset(&self.loaded.borrow().trust.root_fingerprints());
         if !keeps_roots && expected != Some(&roots) {
@@ -398,6 +449,14 @@ impl Tls {
         lock(&self.reload_error).as_ref().map(|error| error.message().to_owned())
     }
 
+    pub(super) fn revocations(&self) -> Option<Revocations> {
+        lock(&self.revocations).report(self.since_epoch())
+    }
+
+    fn since_epoch(&self) -> Duration {
+        Duration::from_secs(self.now().as_secs())
+    }
+
     /// Returns a future that completes once the certificate now in use has been replaced.
     pub(super) fn renewal(&self) -> impl Future<Output = ()> {
         let mut changes = self.loaded.subscribe();
@@ -433,6 +492,15 @@ impl Tls {
     pub(super) fn own_expiry(&self) -> ChainEntry {
         let loaded = self.loaded.borrow();
         loaded.trust.first_to_expire(&loaded.own, self.now())
+    }
+
+    pub(super) fn peer_renewal(&self, peer: &SignedCertificate) -> NextRenewal {
+        self.loaded.borrow().trust.next_renewal(&peer.chain, self.now())
+    }
+
+    pub(super) fn own_renewal(&self) -> NextRenewal {
+        let loaded = self.loaded.borrow();
+        loaded.trust.next_renewal(&loaded.own, self.now())
     }
 
     pub(super) fn server(&self) -> Arc<ServerConfig> {

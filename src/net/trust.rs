@@ -12,11 +12,9 @@ use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::cert::{Fingerprint, Validity, fingerprint};
+use super::renewal::{NextRenewal, is_renewal_due};
 use crate::base::code::code_enum;
 use crate::base::{Clock, SystemClock, thread};
-
-/// A certificate causes warnings once it expires in fewer than this many seconds.
-pub(crate) const EXPIRY_WARNING_S: i64 = 14 * 86_400;
 
 code_enum! {
     /// The position of a certificate in its chain.
@@ -106,6 +104,13 @@ impl ChainEntry {
         self.validity.not_after_s.wrapping_sub(now.as_secs()).cast_signed()
     }
 
+    pub fn renewal(&self, now: UnixTime) -> NextRenewal {
+        let Validity { not_before_s, not_after_s } = self.validity;
+        let (lifetime_s, expires_s) =
+            (not_after_s.wrapping_sub(not_before_s).cast_signed(), self.expires_s(now));
+        NextRenewal { link: self.link, expires_s, due: is_renewal_due(lifetime_s, expires_s) }
+    }
+
     fn check_start(&self, now: UnixTime) -> Result<(), String> {
         if now.as_secs() < self.validity.not_before_s {
             return Err(format!("the {} is not valid yet; check the clocks", self.link.noun()));
@@ -180,8 +185,21 @@ impl Trust {
     }
 
     pub fn first_to_expire(&self, chain: &SignedChain, now: UnixTime) -> ChainEntry {
+        self.least(chain, now, |entry| entry.expires_s(now))
+    }
+
+    pub fn next_renewal(&self, chain: &SignedChain, now: UnixTime) -> NextRenewal {
+        self.least(chain, now, |entry| entry.renewal(now).urgency()).renewal(now)
+    }
+
+    fn least<K: Ord>(
+        &self,
+        chain: &SignedChain,
+        now: UnixTime,
+        key: impl Fn(&ChainEntry) -> K,
+    ) -> ChainEntry {
         let issuers = chain.intermediates.iter().chain(self.root(chain, now)).copied();
-        issuers.fold(chain.leaf, |a, b| std::cmp::min_by_key(a, b, |entry| entry.expires_s(now)))
+        issuers.fold(chain.leaf, |a, b| std::cmp::min_by_key(a, b, &key))
     }
 
     /// A CA that was renewed with the same key may be listed twice. Returns its best certificate.
@@ -227,23 +245,22 @@ pub(super) fn unix_time(clock: &dyn Clock) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_nanos(clock.realtime_ns()))
 }
 
-/// The certificate that expires first in the chain of a listener outside the cluster.
-#[derive(Clone, Copy, Debug)]
-pub struct ChainExpiry(Option<ChainEntry>);
+/// The validity periods in the chain of a listener outside the cluster.
+#[derive(Clone, Debug)]
+pub struct ChainExpiry(Vec<ChainEntry>);
 
 impl ChainExpiry {
     /// Logs a warning every hour while the `current` chain is about to expire, or has expired.
     pub fn monitor(current: impl Fn() -> ChainExpiry) -> ! {
         loop {
             let now = unix_time(&SystemClock);
-            if let Some(entry) = current().0
-                && entry.expires_s(now) < EXPIRY_WARNING_S
-            {
-                let when = match u64::try_from(entry.expires_s(now)) {
+            let renewals = current().0.into_iter().map(|entry| entry.renewal(now));
+            if let Some(next) = renewals.min_by_key(NextRenewal::urgency).filter(|next| next.due) {
+                let when = match u64::try_from(next.expires_s) {
                     Ok(seconds @ 1..) => format!("expires within {} h", seconds.div_ceil(3600)),
                     _ => "has expired".to_owned(),
                 };
-                tracing::warn!("the {} of the listener {when}; renew it", entry.link.noun());
+                tracing::warn!("the {} of the listener {when}; renew it", next.link.noun());
             }
             thread::sleep(Duration::from_secs(3600));
         }
@@ -276,6 +293,6 @@ pub fn check_external_chain(
             Err("the certificate was not signed by a certificate that follows it".to_owned())
         }
         // Other TLS libraries accept more than webpki does, such as a self-signed CA as the leaf.
-        _ => Ok(ChainExpiry(entries.into_iter().min_by_key(|entry| entry.expires_s(now)))),
+        _ => Ok(ChainExpiry(entries)),
     }
 }

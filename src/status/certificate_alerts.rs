@@ -6,28 +6,26 @@ use std::time::Duration;
 use super::alerts::{Finding, machine_finding, path_argument};
 use super::format::{escaped, format_duration, name_argument};
 use super::view::{MemberRow, StatusView};
-use crate::node::{ChainLink, ClientCertificate, EXPIRY_WARNING_S};
+use crate::node::{ChainLink, NextRenewal, Revocations};
 
 pub(super) fn expires(status: &StatusView) -> Vec<Finding> {
-    let mut clients: Vec<&ClientCertificate> = Vec::new();
+    let is_due_ca = |renewal: NextRenewal| renewal.due && renewal.link == ChainLink::Root;
+    let mut clients = Vec::new();
     for member in &status.members {
         // The member's own alert covers a CA that it shares with its clients.
-        let is_covered = |client: &ClientCertificate| {
-            client.link == ChainLink::Root
-                && member.certificate_link == Some(ChainLink::Root)
-                && member.certificate_expires_s.is_some_and(|seconds| seconds < EXPIRY_WARNING_S)
-        };
-        clients.extend(member.client_certificates.iter().filter(|client| !is_covered(client)));
+        let covers_ca = member.certificate_renewal.is_some_and(is_due_ca);
+        let own = member.client_certificates.iter().map(|client| (&client.name, client.renewal()));
+        clients.extend(own.filter(|(_, renewal)| !(covers_ca && is_due_ca(*renewal))));
     }
     // A client that one member has rejected may since have presented a new certificate to another.
-    // A valid certificate therefore takes precedence, and among those the one that expires first.
-    clients.sort_by_key(|client| (client.expires_s <= 0, client.expires_s));
+    // A valid certificate therefore takes precedence, and among those the most urgent one.
+    clients.sort_by_key(|(_, renewal)| (renewal.expires_s <= 0, renewal.urgency()));
     let mut by_name = BTreeMap::new();
-    for client in clients {
-        by_name.entry(&client.name).or_insert(client);
+    for (name, renewal) in clients {
+        by_name.entry(name).or_insert(renewal);
     }
-    let expiring = by_name.into_values().filter(|client| client.expires_s < EXPIRY_WARNING_S);
-    status.members.iter().filter_map(member_expires).chain(expiring.map(client_expires)).collect()
+    let clients = by_name.into_iter().filter_map(|(name, renewal)| client_expires(name, renewal));
+    status.members.iter().filter_map(member_expires).chain(clients).collect()
 }
 
 fn title(owner: &str, link: ChainLink, expires_s: i64) -> String {
@@ -49,8 +47,7 @@ fn remedy(link: ChainLink) -> String {
 }
 
 fn member_expires(member: &MemberRow) -> Option<Finding> {
-    let expires_s = member.certificate_expires_s.filter(|seconds| *seconds < EXPIRY_WARNING_S)?;
-    let link = member.certificate_link.unwrap_or(ChainLink::Leaf);
+    let NextRenewal { link, expires_s, .. } = member.certificate_renewal.filter(|next| next.due)?;
     // `openssl x509` shows only the first certificate of a file.
     let (command, file) = match link {
         ChainLink::Leaf => ("x509 -enddate -noout -in", &member.process.tls_cert),
@@ -62,18 +59,21 @@ fn member_expires(member: &MemberRow) -> Option<Finding> {
     Some(machine_finding(&member.name, title, &remedy(link), fix))
 }
 
-fn client_expires(ClientCertificate { name, expires_s, link }: &ClientCertificate) -> Finding {
-    Finding {
-        node: Some(name.clone()),
+fn client_expires(
+    name: &str,
+    NextRenewal { link, expires_s, due }: NextRenewal,
+) -> Option<Finding> {
+    due.then(|| Finding {
+        node: Some(name.to_owned()),
         subject: None,
-        title: title(&format!("client {}", escaped(name)), *link, *expires_s),
+        title: title(&format!("client {}", escaped(name)), link, expires_s),
         text: format!(
             "The members reject an expired client, so it loses its leases and stops serving \
              writes. {} Run the suggested command where the CA key is.",
-            remedy(*link)
+            remedy(link)
         ),
         fix: Some(format!("tenure cert issue --client {}", name_argument(name))),
-    }
+    })
 }
 
 pub(super) fn reload(status: &StatusView) -> Vec<Finding> {
@@ -90,4 +90,41 @@ pub(super) fn reload(status: &StatusView) -> Vec<Finding> {
         Some(machine_finding(&member.name, title, &text, fix))
     };
     status.members.iter().filter_map(finding).collect()
+}
+
+/// Names each member whose list differs from the most common one, and also did ten minutes ago.
+pub(super) fn revocations_differ(status: &StatusView) -> Vec<Finding> {
+    let lists = || status.members.iter().filter_map(|m| Some((m, m.revocations.as_ref()?)));
+    let copies = |list: &Revocations| lists().filter(|(_, own)| own.digest == list.digest).count();
+    // Of lists that are equally common, the longest is the most likely to be complete. Of its
+    // copies, one whose past is known can be compared.
+    let rank = |list: &Revocations| (copies(list), list.count, list.earlier_digest.is_some());
+    let Some((other, usual)) = lists().max_by_key(|(_, list)| rank(list)) else {
+        return Vec::new();
+    };
+    let differs = |list: &Revocations| {
+        let earlier = list.earlier_digest.as_ref().zip(usual.earlier_digest.as_ref());
+        list.digest != usual.digest && earlier.is_some_and(|(own, usual)| own != usual)
+    };
+    let finding = |(member, list): (&MemberRow, &Revocations)| {
+        let name = &member.name;
+        let title = format!("{} has a different list of revoked certificates", escaped(name));
+        let text = format!(
+            "Its list has differed from that of {} for over ten minutes, and has {} entries \
+             instead of {}. A member accepts the certificates that its own list lacks, so give all \
+             members the same tls_revoked file.",
+            escaped(&other.name),
+            list.count,
+            usual.count
+        );
+        match member.process.tls_revoked.as_deref() {
+            None => {
+                let path = other.process.tls_revoked.as_deref().unwrap_or("PATH");
+                let fix = Some(format!("tls_revoked = {path}"));
+                Finding { node: Some(name.clone()), subject: None, title, text, fix }
+            }
+            path => machine_finding(name, title, &text, format!("sort {}", path_argument(path))),
+        }
+    };
+    lists().filter(|(_, list)| differs(list)).map(finding).collect()
 }

@@ -351,11 +351,29 @@ def test_expiry_ends_access_and_the_status_gives_the_cause(member, link):
         wait_until(lambda: not member.has_alert("certificate_expires", "db"))
 
 
-def test_member_warns_of_its_ca(member):
+@pytest.mark.parametrize("leaf", [{}, {"start": -0.1, "days": 0.9}], ids=["long", "short"])
+def test_member_warns_of_its_ca(member, leaf):
+    """A short-lived certificate expires before its CA, but must not hide the CA."""
     member.ca = stranger(member.ca, days=5)
-    member.install(member.ca.member("a"))
+    member.install(member.ca.member("a", **leaf))
     member.reload()
     member.wait_for_status("The CA certificate of a expires in 5 days")
+
+
+def test_short_lived_certificates_warn_only_once_their_renewal_is_late(member):
+    renewable, late = {"start": -2 / 3, "days": 1 / 3}, {"start": -0.8, "days": 0.2}
+    member.install(member.ca.member("a", **late))
+    member.reload()
+    wait_until(lambda: member.has_alert("certificate_expires", "a"))
+    member.install(member.ca.member("a", **renewable))
+    member.reload()
+    wait_until(lambda: not member.has_alert("certificate_expires", "a"))
+    with (
+        member.client(member.ca.client("db", **renewable)),
+        tenure.connect(member.address, **member.ca.client("late", **late)),
+    ):
+        wait_until(lambda: member.has_alert("certificate_expires", "late"))
+        assert not member.has_alert("certificate_expires", "db")
 
 
 @pytest.mark.parametrize("server", SERVERS)

@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import stat
 import subprocess
+from pathlib import Path
 
 import pytest
 
 import tenure
+from certs import CertificateAuthority
 from cluster import PATIENT, free_address
-from shell import LONG_TIMEOUTS, tenure_command
+from shell import LONG_TIMEOUTS, tenure_command, values
 from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("integration")
@@ -45,7 +48,7 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
     assert key.read_bytes() != first
     status, output, _ = certs("check", "--json")
     days = {row["uri"]: row["days_left"] for row in map(json.loads, output.splitlines())}
-    assert status == 1, "a certificate expires in nine days"
+    assert status == 0, "a new certificate is not due, however short its lifetime"
     assert days == {
         "tenure://tenure/a": 8,
         "tenure://tenure/b": 1824,
@@ -53,7 +56,15 @@ def test_certificates_are_created_and_renewed(certs, tmp_path):
         "tenure://tenure/client/admin": 1824,
         None: 3649,
     }
-    assert certs("check", "--within", "5")[0] == 0
+    assert [certs("check", "--within", within)[0] for within in (5, 14)] == [0, 1]
+
+
+@pytest.mark.parametrize(
+    ("start", "days", "status"), [(-0.6, 0.4, 0), (-0.8, 0.2, 1), (-300, 15, 0), (-300, 13, 1)]
+)
+def test_check_fails_once_a_certificate_is_due(certs, tmp_path, start, days, status):
+    CertificateAuthority(tmp_path / "certs").member("a", start=start, days=days)
+    assert certs("check")[0] == status
 
 
 def test_existing_ca_is_not_overwritten(certs, tmp_path):
@@ -174,7 +185,12 @@ def test_only_admin_administers_a_new_cluster(certs, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "arguments", [["a", "b c"], ["a", "ca"], ["a", ""], ["admin"], ["a", "--cluster-id", "x/y"]]
+    "arguments",
+    [
+        *(["a", name] for name in ("b c", "ca", "")),
+        ["admin"],
+        *(["a", "--cluster-id", name] for name in ("x/y", "#1", '"prod"')),
+    ],
 )
 def test_invalid_identity_is_rejected_before_anything_is_written(certs, tmp_path, arguments):
     status, _, error = certs("init", *arguments)
@@ -202,16 +218,99 @@ def test_key_of_another_ca_is_rejected(certs, tmp_path):
     assert (status, "ca.key is not the key of a certificate in" in error) == (1, True)
 
 
-def test_certificates_interoperate_with_openssl(certs, tmp_path):
-    """Issues from a CA that openssl created, and from one that the command created."""
-    directory = tmp_path / "certs"
+def openssl(directory, line):
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["openssl", *shlex.split(line)], cwd=directory, check=True, timeout=LIMIT)
 
-    def openssl(line):
-        subprocess.run(["openssl", *line.split()], cwd=directory, check=True, timeout=LIMIT)
 
-    verify = "verify -purpose sslserver -CAfile ca.pem a.pem"
+def check_member(directory):
+    """Both openssl and a member accept the certificate of ``a``."""
+    openssl(directory, "verify -purpose sslserver -CAfile ca.pem a.pem")
+    settings = dict(line.split(" = ") for line in (directory / "a.conf").read_text().splitlines())
+    address = free_address()
+    settings |= {"data_dir": directory / "data", "listen": address, "peers": {"a": address}}
+    with tenure.Node(**settings, **PATIENT) as member:
+        member.wait_ready(timeout=LIMIT)
+
+
+def test_own_ca_interoperates_with_openssl(certs, tmp_path):
     assert certs("init", "a")[0] == 0
-    openssl(verify)
-    openssl("req -x509 -newkey rsa:2048 -nodes -subj /CN=other -keyout ca.key -out ca.pem")
-    assert certs("issue", "a")[0] == 0
-    openssl(verify)
+    check_member(tmp_path / "certs")
+
+
+SEC1 = "ecparam -genkey -name prime256v1"
+
+
+@pytest.mark.parametrize(
+    ("generate", "options"),
+    [
+        (SEC1, "-subj /CN=ca"),
+        ("ecparam -genkey -noout -name secp384r1", "-subj /CN=ca"),
+        ("genrsa -traditional", "-subj /CN=ca"),
+        ("genpkey -algorithm rsa", "-subj /CN=ca"),
+        ("genpkey -algorithm ed25519", "-subj /CN=ca"),
+        ("genpkey -algorithm ed25519", "-subj /DC=com/DC=example/CN=ca"),
+        (SEC1, "-subj /OU=a/O=b/OU=c/emailAddress=d@example.com"),
+        (SEC1, "-utf8 -multivalue-rdn -subj /O=Zürich+OU=b/CN=ca"),
+        (
+            SEC1,
+            "-subj /CN=ca -addext subjectKeyIdentifier=none -addext authorityKeyIdentifier=none",
+        ),
+    ],
+)
+def test_ca_of_another_tool_signs(certs, tmp_path, generate, options):
+    directory = tmp_path / "certs"
+    openssl(directory, f"{generate} -out ca.key")
+    openssl(directory, f"req -x509 -days 3650 -key ca.key -out ca.pem {options}")
+    assert certs("issue", "a")[0] == certs("check")[0] == 0
+    check_member(directory)
+
+
+def test_certificate_that_a_node_would_reject_replaces_nothing(certs, tmp_path):
+    directory = tmp_path / "certs"
+    assert certs("init", "a")[0] == 0
+    CertificateAuthority(directory, days=-1)
+    before = {path: path.read_bytes() for path in directory.iterdir()}
+    status, _, error = certs("issue", "a", "b")
+    assert (status, "the CA certificate has expired" in error) == (1, True)
+    assert {path: path.read_bytes() for path in directory.iterdir()} == before
+
+
+def test_directory_that_a_settings_file_cannot_name_is_rejected(tmp_path):
+    result = tenure_command("cert", "init", "--dir", tmp_path / "certs #2")
+    assert (result.returncode, "as tls_ca" in result.stderr) == (64, True)
+    assert not list(tmp_path.iterdir())
+
+
+def test_check_finds_what_a_node_would_reject(certs, tmp_path):
+    ca = CertificateAuthority(directory := tmp_path / "certs")
+    ca.member("good")
+    ca.client("good", usage="clientAuth")
+    ca.issue("web-server", "https://example.com", usage="serverAuth")
+    CertificateAuthority(directory, "intermediate", parent=ca).member("indirect")
+    os.remove(ca.member("keyless")["tls_key"])
+    assert certs("check")[0] == 0
+
+    ca.member("usage", usage="clientAuth")
+    ca.member("early", start=1)
+    ca.issue("twice", "https://example.com", "tenure://tenure/a", "tenure://tenure/b")
+    shutil.copy(directory / "good.key", ca.member("mixed")["tls_key"])
+    CertificateAuthority(directory, "other").member("foreign")
+    status, output, _ = certs("check", "--json")
+    problems = {Path(row["file"]).stem: row["problem"] for row in values(output) if row["problem"]}
+    causes = {
+        "usage": "does not allow serverAuth",
+        "early": "not valid for another",
+        "twice": "more than one",
+        "mixed": "does not match",
+        "foreign": "not signed by a CA",
+    }
+    assert (status, problems.keys()) == (1, causes.keys())
+    assert all(cause in problems[name] for name, cause in causes.items()), problems
+
+
+def test_check_needs_no_ca(certs, tmp_path):
+    """The Helm chart checks one certificate at a time."""
+    assert certs("init", "a")[0] == 0
+    (tmp_path / "certs/ca.pem").unlink()
+    assert certs("check")[0] == 0

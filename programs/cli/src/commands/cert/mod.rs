@@ -1,23 +1,26 @@
-//! `tenure cert`: creates a cluster's TLS certificates and shows when they expire.
+//! `tenure cert`: creates a cluster's TLS certificates and checks them.
 //!
 //! The directory holds `ca.pem` and `ca.key`, and for each node `NAME.pem`, `NAME.key` and a
 //! settings file `NAME.conf` that refers to them. The members' settings also refer to the ACL
 //! `default.acl`. Users edit the settings and the ACL, so neither is ever overwritten.
 
+mod check;
+mod issuer;
 mod order;
 mod x509;
 
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
 use serde_json::json;
-use tenure::base::NodeId;
+use tenure::base::user_file::absolute_path;
+use tenure::base::{Config, NodeId};
 
 use self::order::{CLIENTS, NAMES, NameOrder};
-use self::x509::{CertificateAuthority, Files, Summary};
+use self::x509::{CertificateAuthority, Files, SCHEME, Summary};
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::name::Name;
@@ -63,17 +66,20 @@ pub enum Action {
         #[command(flatten)]
         options: IssueOptions,
     },
-    /// Show when certificates expire
+    /// Verify certificates, and show when they expire
     ///
-    /// Exit status 1: a certificate has expired or expires soon.
+    /// A node's certificate is verified against ca.pem and its key, if the directory has them.
+    ///
+    /// Exit status 1: a node would reject a certificate, or one has expired or expires soon.
     #[command(visible_alias = "list")]
     Check {
         /// Certificate directory
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
-        /// Fail if a certificate expires within DAYS
-        #[arg(long, value_name = "DAYS", default_value_t = 14)]
-        within: u16,
+        /// Fail if a certificate expires within DAYS [default: 14, or a quarter of a lifetime of up
+        /// to six weeks]
+        #[arg(long, value_name = "DAYS")]
+        within: Option<u16>,
     },
 }
 
@@ -105,7 +111,7 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let (members, clients) = if client { (vec![], names) } else { (names, vec![]) };
             issue(&Request::new(&members, &clients, options, context)?, out)?;
         }
-        Action::Check { dir, within } => return check(&dir, within, out),
+        Action::Check { dir, within } => return check::run(&dir, within, out),
     }
     Ok(Exit::SUCCESS)
 }
@@ -127,8 +133,8 @@ enum Role {
 impl Role {
     fn uri(self, cluster: &str, name: &str) -> String {
         match self {
-            Role::Member => format!("tenure://{cluster}/{name}"),
-            Role::Client => format!("tenure://{cluster}/client/{name}"),
+            Role::Member => format!("{SCHEME}{cluster}/{name}"),
+            Role::Client => format!("{SCHEME}{cluster}/client/{name}"),
         }
     }
 }
@@ -169,7 +175,50 @@ impl Request {
         let subject = |name, role| Subject::new(name, role, &cluster, &dir);
         let members = members.iter().map(|name| subject(name, Role::Member));
         let subjects = members.chain(clients.iter().map(|name| subject(name, Role::Client)));
-        Ok(Request { subjects: subjects.collect::<Result<_>>()?, dir, cluster, days })
+        let request = Request { subjects: subjects.collect::<Result<_>>()?, dir, cluster, days };
+        request.subjects.iter().try_for_each(|subject| request.check_settings(subject))?;
+        Ok(request)
+    }
+
+    fn settings_path(&self, subject: &Subject) -> PathBuf {
+        self.dir.join(format!("{}.conf", subject.node))
+    }
+
+    /// Returns the names and values in the settings file of a subject.
+    fn settings(&self, Subject { node, role, .. }: &Subject) -> Result<Vec<(&str, OsString)>> {
+        let dir = absolute_path(&self.dir)?;
+        let (own, acl) = (Files::new(&dir, node.as_str()), dir.join(ACL_FILE));
+        let mut settings = vec![
+            ("tls_ca", Files::new(&dir, CA).certificate.into()),
+            ("tls_cert", own.certificate.into()),
+            ("tls_key", own.key.into()),
+            ("cluster_id", self.cluster.as_str().into()),
+            ("node_id", node.as_str().into()),
+        ];
+        if *role == Role::Member && acl.exists() {
+            settings.push(("acl_file", acl.into()));
+        }
+        Ok(settings)
+    }
+
+    /// Checks that a node would read from a new settings file what is written to it.
+    fn check_settings(&self, subject: &Subject) -> Result<()> {
+        let path = self.settings_path(subject);
+        if path.exists() {
+            return Ok(());
+        }
+        for (name, value) in self.settings(subject)? {
+            let mut config = Config::new();
+            if config.load(&settings_line(name, &value)).is_err() || value != config.get(name)? {
+                return Err(Error::usage(format!(
+                    "cannot issue a certificate for \"{}\": a settings file cannot hold {value:?} \
+                     as {name}; choose another value, or create {} yourself first",
+                    subject.node,
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -259,27 +308,17 @@ fn issue(request: &Request, out: &Output) -> Result<()> {
     Ok(())
 }
 
+fn settings_line(name: &str, value: &OsStr) -> String {
+    format!("{name} = {}", value.display())
+}
+
 /// Creates the settings file of a subject unless it exists, and returns its path.
 fn create_settings(request: &Request, subject: &Subject) -> Result<PathBuf> {
-    let Subject { node, role, .. } = subject;
-    let path = request.dir.join(format!("{node}.conf"));
-    let dir = request.dir.canonicalize();
-    let dir = dir.map_err(|error| Error::io(format_args!("write {}", path.display()), &error))?;
-    let (ca, own, acl) =
-        (Files::new(&dir, CA), Files::new(&dir, node.as_str()), dir.join(ACL_FILE));
-    let mut settings = vec![
-        format!("tls_ca = {}", ca.certificate.display()),
-        format!("tls_cert = {}", own.certificate.display()),
-        format!("tls_key = {}", own.key.display()),
-        format!("cluster_id = {}", request.cluster),
-        format!("node_id = {node}"),
-    ];
-    let (is_member, has_acl) = (*role == Role::Member, acl.exists());
-    if is_member && has_acl {
-        settings.push(format!("acl_file = {}", acl.display()));
-    }
+    let (path, acl) = (request.settings_path(subject), request.dir.join(ACL_FILE));
+    let settings = request.settings(subject)?;
+    let settings = Vec::from_iter(settings.iter().map(|(name, value)| settings_line(name, value)));
     let is_created = create_editable(&path, &(settings.join("\n") + "\n"))?;
-    if is_created && is_member && !has_acl {
+    if is_created && subject.role == Role::Member && !acl.exists() {
         notice(format_args!(
             "{} has no acl_file, because there is no {}; if the other members have one, add it",
             path.display(),
@@ -310,38 +349,4 @@ fn create_editable(path: &Path, text: &str) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(error) => Err(Error::io(format_args!("write {}", path.display()), &error)),
     }
-}
-
-#[derive(Serialize)]
-struct Row {
-    file: String,
-    #[serde(flatten)]
-    summary: Summary,
-}
-
-fn check(dir: &Path, within_days: u16, out: &Output) -> Result<Exit> {
-    let row = |path: &PathBuf| -> Result<Row> {
-        Ok(Row { file: path.display().to_string(), summary: Summary::read(path)? })
-    };
-    let rows: Vec<Row> = certificate_paths(dir)?.iter().map(row).collect::<Result<_>>()?;
-    if rows.is_empty() {
-        return Err(Error::usage(format!(
-            "cannot check expiry: there are no certificates (*.pem) in {}; check --dir",
-            dir.display()
-        )));
-    }
-    out.table(&rows, &["file", "uri", "days_left"], "")?;
-    Ok(Exit::success_if(rows.iter().all(|row| row.summary.days_left >= within_days.into())))
-}
-
-fn certificate_paths(dir: &Path) -> Result<Vec<PathBuf>> {
-    if !dir.is_dir() {
-        return Ok(Vec::new());
-    }
-    let mut paths: Vec<PathBuf> = fs::read_dir(dir)
-        .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect())
-        .map_err(|error| Error::io(format_args!("read {}", dir.display()), &error))?;
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "pem"));
-    paths.sort();
-    Ok(paths)
 }
