@@ -1,5 +1,6 @@
 //! Access control for the operations endpoint.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -23,6 +24,37 @@ pub(super) enum Audience {
     Public,
 }
 
+/// Responds to a request from the built-in listener with `respond`, if [`check`] allows that.
+pub(super) fn guard(
+    node: &Node,
+    request: &OpsRequest<'_>,
+    is_loopback: bool,
+    respond: impl Fn(Audience) -> OpsResponse,
+) -> OpsResponse {
+    // In this order, a member that catches up between the two calls still counts as restricted.
+    let is_restricted = || node.awaits_acl() || node.restricts_access();
+    let was_open = Cell::new(false);
+    let attempt = || {
+        let is_restricted = || {
+            was_open.set(!is_restricted());
+            !was_open.get()
+        };
+        let record = |cause: &str| record_rejection(node, request, cause);
+        match check(node.settings(), request, is_loopback, is_restricted, record) {
+            Ok(audience) => respond(audience),
+            Err(denial) if is_loopback && denial.status == 403 && !node.restricts_access() => {
+                let text = "this member does not know the ACL until it reaches a quorum; retry, or \
+                            use a token";
+                OpsResponse::text(503, text)
+            }
+            Err(denial) => denial,
+        }
+    };
+    let response = attempt();
+    // A member that joins meanwhile receives the cluster's data together with its ACL.
+    if was_open.get() && is_restricted() { attempt() } else { response }
+}
+
 /// Authorizes a request from the built-in listener. `is_restricted` tells whether the cluster
 /// restricts access; see [`Node::restricts_access`]. `record` receives why a token is rejected.
 ///
@@ -34,7 +66,7 @@ pub(super) enum Audience {
 ///
 /// # Errors
 /// The response to send if access is denied.
-pub(super) fn check(
+fn check(
     settings: &Config,
     request: &OpsRequest<'_>,
     is_loopback: bool,
@@ -101,7 +133,7 @@ impl Denial {
 }
 
 /// Counts and logs a rejected token.
-pub(super) fn record_rejection(node: &Node, request: &OpsRequest<'_>, cause: &str) {
+fn record_rejection(node: &Node, request: &OpsRequest<'_>, cause: &str) {
     node.record_rejection("ops_token", request.peer, &format!("rejected an HTTP token: {cause}"));
 }
 

@@ -62,7 +62,6 @@ pub fn open(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node
 }
 
 struct ServedNode {
-    settings: Config,
     /// Empty until the node is open.
     node: OnceLock<WeakNode>,
     is_loopback: bool,
@@ -100,7 +99,6 @@ impl OpsListener {
         };
         let failure = Arc::new(Mutex::new(failure));
         let served = Arc::new(ServedNode {
-            settings: config.clone(),
             node: OnceLock::new(),
             handlers: Arc::new(Semaphore::new(MAX_HANDLERS)),
             is_loopback: addresses.iter().all(|address| address.ip().is_loopback()),
@@ -297,12 +295,9 @@ impl ServedNode {
         let Some(node) = self.node.get().and_then(WeakNode::upgrade) else {
             return dispatch(None, &request, Audience::Public);
         };
-        let is_restricted = || node.restricts_access();
-        let record = |cause: &str| access::record_rejection(&node, &request, cause);
-        match access::check(&self.settings, &request, self.is_loopback, is_restricted, record) {
-            Ok(audience) => dispatch(Some(&node), &request, audience),
-            Err(denial) => denial,
-        }
+        access::guard(&node, &request, self.is_loopback, |audience| {
+            dispatch(Some(&node), &request, audience)
+        })
     }
 }
 

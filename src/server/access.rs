@@ -12,15 +12,15 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use super::acl_file::AclFile;
 use crate::base::account::{Account, Charge, Holding};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result};
 use crate::consensus::{ClientName, QueueBounds, QuotaReservation};
-use crate::ledger::replication::GroupId;
 use crate::ledger::{
-    AclOp, AclTable, Caller, ClaimOp, ClientOp, CommandSource, ComponentOp, Demand, Ledger, Op,
-    Outcome, Rejection, Request, check_quota_of, check_tick, quota_of,
+    AclTable, Caller, ClaimOp, CommandSource, ComponentOp, Demand, Ledger, Op, Outcome, Rejection,
+    Request, check_quota_of, check_tick, quota_of,
 };
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
@@ -72,28 +72,9 @@ fn pending_demand(used: impl Fn(Holding) -> u64) -> Demand {
     }
 }
 
-/// A value that is computed again only when the ledger has replaced the ACL that it depends on.
-#[derive(Default)]
-struct AclCache<T>(Mutex<Option<(Arc<AclTable>, T)>>);
-
-impl<T: Clone> AclCache<T> {
-    fn get(&self, acl: &Arc<AclTable>, compute: impl FnOnce() -> T) -> T {
-        let mut cached = lock(&self.0);
-        cached.take_if(|(source, _)| !Arc::ptr_eq(source, acl));
-        cached.get_or_insert_with(|| (acl.clone(), compute())).1.clone()
-    }
-}
-
 /// Enforces permissions and quotas on one member.
 pub(crate) struct ClientAccess {
-    /// This member's configured ACL. Applies until the cluster defines permissions.
-    configured: Arc<AclTable>,
-    /// `configured` with the cluster's quotas.
-    combined: AclCache<Arc<AclTable>>,
-    /// Whether the ledger's default ACL is `configured`.
-    is_recorded: AclCache<bool>,
-    /// The group after which [`ClientAccess::review_acl_file`] continues; `None` once it is done.
-    file_review: Mutex<Option<GroupId>>,
+    pub(super) file: AclFile,
     /// Connection limit of the member, across all clients.
     connections_max: usize,
     clock: Arc<dyn Clock>,
@@ -138,13 +119,7 @@ impl AdmittedRequest {
 
     /// Returns the request to propose on the client's behalf.
     pub fn proposal(&self, request: Request) -> Request {
-        let op = match (request.op, &self.caller) {
-            (Op::Component(op), Some(caller)) => {
-                Op::Client(Box::new(ClientOp { caller: caller.clone(), op }))
-            }
-            (op, _) => op,
-        };
-        Request { op, ..request }
+        request.with_caller(self.caller.clone())
     }
 
     /// Converts an outcome to the client's result, without the parts that the client may not see.
@@ -204,67 +179,16 @@ impl ClientAccess {
         clock: Arc<dyn Clock>,
     ) -> ClientAccess {
         ClientAccess {
-            configured,
-            combined: AclCache::default(),
-            is_recorded: AclCache::default(),
-            file_review: Mutex::new(Some(GroupId::default())),
+            file: AclFile::new(configured),
             connections_max,
             clock,
             waiters: Arc::default(),
         }
     }
 
-    /// Returns the effective ACL. Normally this is the cluster's ACL. If the cluster defines no
-    /// permissions, this member's configured permissions apply, together with the cluster's quotas.
+    /// See [`AclFile::effective_acl`].
     pub fn effective_acl(&self, ledger: &Ledger) -> Arc<AclTable> {
-        let cluster = ledger.acl();
-        if !cluster.allows_all() || self.configured.is_empty() {
-            return cluster;
-        }
-        if cluster.is_empty() {
-            return self.configured.clone();
-        }
-        self.combined.get(&cluster, || Arc::new(self.configured.with_quotas_of(&cluster)))
-    }
-
-    /// Returns the permissions that would apply if `text` became the cluster's ACL.
-    pub fn permissions_under(&self, text: &str) -> Result<Arc<AclTable>> {
-        let new = AclTable::parse(text)?;
-        Ok(if new.allows_all() { self.configured.clone() } else { Arc::new(new) })
-    }
-
-    /// Logs an error if `acl_file` excludes servers that a group needs. Each call checks one page
-    /// of groups, until all have been checked once. The file still applies, because ignoring it
-    /// would grant permissions that it revokes.
-    pub fn review_acl_file(&self, ledger: &Ledger) {
-        let mut cursor = lock(&self.file_review);
-        if let Some(after) = cursor.take()
-            && !self.configured.allows_all()
-            && ledger.acl().allows_all()
-        {
-            match self.configured.check_keeps_groups(ledger, after) {
-                Ok(next) => *cursor = next,
-                Err(error) => tracing::error!(
-                    "correct acl_file, or override it with `tenure acl set FILE`: {}",
-                    error.message()
-                ),
-            }
-        }
-    }
-
-    /// Returns the operation that records this member's configured ACL, if the ledger needs it.
-    /// Members' files differ during a rolling change, so only the leader replaces a recorded one.
-    pub fn default_acl_update(
-        &self,
-        recorded: Option<&Arc<AclTable>>,
-        is_leader: impl FnOnce() -> bool,
-    ) -> Option<AclOp> {
-        let text = self.configured.text();
-        let is_due = match recorded {
-            None => !text.is_empty(),
-            Some(acl) => !self.is_recorded.get(acl, || acl.text() == text) && is_leader(),
-        };
-        is_due.then(|| AclOp::SetDefault(text.to_owned()))
+        self.file.effective_acl(ledger)
     }
 
     /// Checks a client's request against its permissions and quota, counting pending requests.
@@ -283,7 +207,7 @@ impl ClientAccess {
         let acl = self.effective_acl(ledger);
         acl.check_request(ledger, client, request).map_err(Denial::Rejected)?;
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
-        self.check_claim(&request.op).map_err(Denial::Rejected)?;
+        self.check_claim(ledger, &request.op).map_err(Denial::Rejected)?;
         Ok(AdmittedRequest {
             reservation: Arc::new(self.reserve(ledger, &acl, (client, account), request)?),
             caller: acl.caller(client, &request.op),
@@ -291,30 +215,43 @@ impl ClientAccess {
         })
     }
 
-    /// On the leader: repeats the checks that depend on the ledger, for a request that another
-    /// member has admitted.
+    /// On the leader: repeats the check of the permissions for a request that a member has
+    /// admitted. Returns what to propose instead.
     ///
     /// # Errors
     /// As for [`ClientAccess::admit`].
-    pub fn admit_forwarded(
+    pub fn authorize(
         &self,
         ledger: &Ledger,
-        (client, account): (Option<&str>, &Arc<Account>),
+        client: Option<&str>,
+        proposal: Request,
+    ) -> Result<Request> {
+        self.effective_acl(ledger).authorize_proposal(ledger, client, proposal)
+    }
+
+    /// On the leader: repeats the quota check for a request that another member has admitted.
+    ///
+    /// # Errors
+    /// As for [`ClientAccess::admit`].
+    pub fn reserve_forwarded(
+        &self,
+        ledger: &Ledger,
+        sender: (Option<&str>, &Arc<Account>),
         proposal: &Request,
     ) -> Result<Reservation> {
-        let acl = self.effective_acl(ledger);
-        acl.check_proposal(ledger, client, proposal)?;
-        Ok(self.reserve(ledger, &acl, (client, account), proposal)?)
+        Ok(self.reserve(ledger, &self.effective_acl(ledger), sender, proposal)?)
     }
 
     /// If `op` claims a tick, checks the tick against this member's clock. The client's clock is
     /// not trusted. A claimed tick far in the future would block all earlier ticks of the job, even
     /// after the client has lost its permissions.
-    fn check_claim(&self, op: &Op) -> Result<()> {
+    fn check_claim(&self, ledger: &Ledger, op: &Op) -> Result<()> {
         let Op::Component(ComponentOp::Claims(ClaimOp::Claim { tick_ms, .. })) = op else {
             return Ok(());
         };
-        check_tick(*tick_ms, (self.clock.realtime_ns() / NS_PER_MS) as i64, "the member")
+        // If this member's clock is behind, cluster time knows better.
+        let now_ms = (self.clock.realtime_ns() / NS_PER_MS).max(ledger.last_unix_ms());
+        check_tick(*tick_ms, now_ms as i64, "the member")
     }
 
     fn reserve(
@@ -406,13 +343,14 @@ fn check_session_name(client: Option<&str>, op: &Op) -> Result<()> {
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::base::account::Accounts;
     use crate::base::{SessionId, SystemClock};
-    use crate::ledger::{LogEntry, LogId, Params, Permission, Spec, Stamp};
+    use crate::ledger::catalog::CatalogOp;
+    use crate::ledger::{AclOp, LogEntry, LogId, Params, Spec, Stamp};
 
-    fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
+    pub fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
         let log_id = LogId { term: 1, index: ledger.applied().index + 1 };
         let entry = LogEntry { unix_ms: 0, stamp: Stamp::default(), ops: vec![request] };
         let mut outcomes = Vec::new();
@@ -420,25 +358,9 @@ mod tests {
         outcomes[0]
     }
 
-    fn set_acl(ledger: &mut Ledger, text: &str) {
+    pub fn set_acl(ledger: &mut Ledger, text: &str) {
         let op = Op::Component(ComponentOp::Acl(AclOp::Set(text.into())));
         apply(ledger, Request { session: SessionId(0), seq: 0, op });
-    }
-
-    #[test]
-    fn quota_only_cluster_acl_keeps_configured_permissions() {
-        let configured = AclTable::parse("ops * admin\nops quota 30%").unwrap();
-        let access = ClientAccess::new(Arc::new(configured), 100, Arc::new(SystemClock));
-        let mut ledger = Ledger::new(Params::default());
-        set_acl(&mut ledger, "ops quota 20%");
-        let acl = access.effective_acl(&ledger);
-        assert!(!acl.allows(Some("web"), Permission::Lock, b"x"), "the configured ACL must apply");
-        assert_eq!(acl.quota("ops"), 20);
-        assert!(Arc::ptr_eq(&acl, &access.effective_acl(&ledger)), "the ACL must be cached");
-        set_acl(&mut ledger, "ops quota 40%");
-        assert_eq!(access.effective_acl(&ledger).quota("ops"), 40);
-        set_acl(&mut ledger, "web * admin");
-        assert!(!access.effective_acl(&ledger).allows(Some("ops"), Permission::Admin, b""));
     }
 
     /// A member whose clients have certificates, and the default quota of a cluster with an ACL.
@@ -536,27 +458,44 @@ mod tests {
         for (client, is_allowed) in [("former", false), ("ops", true)] {
             let proposal = stale.admit(client, &request).unwrap().proposal(request.clone());
             let proposal = proposal.audited(|| CommandSource::local(client)).unwrap();
-            let sender = (Some(client), &leader.accounts.of(client));
-            let admitted = leader.access.admit_forwarded(&leader.ledger, sender, &proposal);
+            let admitted = leader.access.authorize(&leader.ledger, Some(client), proposal);
             assert_eq!(admitted.is_ok(), is_allowed, "{client}");
         }
     }
 
     #[test]
-    fn differing_acl_files_settle_on_that_of_the_leader() {
-        let members = [("ops * admin", false), ("", true)].map(|(text, is_leader)| {
-            let configured = Arc::new(AclTable::parse(text).unwrap());
-            (ClientAccess::new(configured, 100, Arc::new(SystemClock)), is_leader)
-        });
-        let (mut ledger, mut updates) = (Ledger::new(Params::default()), Vec::new());
-        for (access, is_leader) in members.iter().cycle().take(6) {
-            if let Some(op) =
-                access.default_acl_update(ledger.default_acl().as_ref(), || *is_leader)
-            {
-                updates.push(op.clone());
-                apply(&mut ledger, Request { session: SessionId(0), seq: 0, op: op.into() });
-            }
+    fn leader_replaces_the_limits_that_a_stale_member_has_attached() {
+        let commit = CatalogOp::Commit { id: 1, steps: Vec::new(), seed: 2 };
+        let request = Request { session: SessionId(1), seq: 1, op: commit.into() };
+        let member_with = |text| {
+            let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
+            let mut member = Member { access, ..Member::new(Params::default()) };
+            set_acl(&mut member.ledger, text);
+            member
+        };
+        let leader = member_with("* * admin\n* shop/ ddl\n* quota 5%");
+        // Without an ACL, a member attaches nothing for a client that has no certificate.
+        for (old_acl, client) in [("* * admin ddl\n* quota 80%", Some("web")), ("", None)] {
+            let proposal_of = |member: &Member| {
+                let sender = (client, &member.accounts.of("web"));
+                let admitted = member.access.admit(&member.ledger, sender, &request).unwrap();
+                admitted.proposal(request.clone()).audited(|| CommandSource::local("web")).unwrap()
+            };
+            let (stale, current) = (proposal_of(&member_with(old_acl)), proposal_of(&leader));
+            assert_ne!(stale, current);
+            assert_eq!(leader.access.authorize(&leader.ledger, client, stale).unwrap(), current);
         }
-        assert_eq!(updates, ["ops * admin", ""].map(|text| AclOp::SetDefault(text.into())));
+    }
+
+    #[test]
+    fn only_an_admin_erases_the_recorded_file() {
+        let mut leader = Member::new(Params::default());
+        set_acl(&mut leader.ledger, "ops * admin");
+        for (client, is_allowed) in [("web", false), ("ops", true)] {
+            let op = AclOp::SetDefault(String::new()).into();
+            let erasure = Request { session: SessionId(0), seq: 0, op };
+            let authorized = leader.access.authorize(&leader.ledger, Some(client), erasure);
+            assert_eq!(authorized.is_ok(), is_allowed, "{client}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The member's side of the client protocol. `client` is the other side.
 
 mod access;
+mod acl_file;
 mod limits;
 mod scheduler;
 mod service;

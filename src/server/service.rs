@@ -12,8 +12,8 @@
 //! - Accounts. Whatever the service keeps for a client is charged to the client's [`Account`].
 //! - Stale state. The local ledger may lag, so an unknown session or an exceeded quota is not yet a
 //!   reason to reject a request. The member first catches up with a linearizable read, and then
-//!   repeats the check. After startup, most requests also wait until one such read has completed,
-//!   so that they are not checked against an outdated ACL.
+//!   repeats the check. After startup, and on a new leader, most requests also wait until the
+//!   member has caught up, so that they are not checked against an outdated ACL.
 //! - Events. Events are not buffered or replayed. If an event cannot be sent, or the member skips
 //!   events by installing a snapshot, the member closes the connection. The client then reconnects
 //!   and resynchronizes (see `engine::remote`), so a missed event cannot go unnoticed.
@@ -43,7 +43,9 @@ use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
     OPERATIONS_MAX,
 };
-use crate::consensus::{ClientName, ConsensusHandle, SLICE, error_for_peers, now, undecodable};
+use crate::consensus::{
+    ClientName, ConsensusHandle, QuotaReservation, SLICE, error_for_peers, now, undecodable,
+};
 use crate::ledger::replication::GroupId;
 use crate::ledger::schedules::OrchQuery;
 use crate::ledger::{
@@ -56,6 +58,8 @@ use crate::net::{
 
 /// Timeout of the operation that records the member's `acl_file`.
 const DEFAULT_ACL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request to a member without an `acl_file` waits for another member to record its own.
+const RECORD_WAIT: Duration = Duration::from_secs(2);
 /// What a request keeps for each of its operations or sessions until it is answered, in bytes.
 const ITEM_BYTES: usize = 512;
 
@@ -69,9 +73,6 @@ pub(crate) struct ClientService {
     calls: Arc<Semaphore>,
     scheduler: ClientScheduler,
     member: OnceLock<ConsensusHandle>,
-    /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
-    /// member that has just joined or restarted may have an outdated ACL.
-    caught_up: AtomicBool,
     /// Whether the cluster uses TLS, and so whether the clients of other members have certificates.
     /// Any connection shows this, including the one on which an operation is forwarded.
     uses_tls: AtomicBool,
@@ -84,9 +85,9 @@ pub(crate) struct ClientService {
 /// Result of the synchronous admission step for one operation.
 enum ClientOperation {
     Submitted(oneshot::Receiver<Result<Outcome>>),
-    /// Over quota according to the local ledger, which may be stale. The quota is checked again
-    /// after a linearizable read.
-    OverQuota(Parked<Request>),
+    /// Denied by the local ledger, which may be stale. It is checked again after a linearizable
+    /// read.
+    Doubtful(Parked<Request>),
     /// Sets an ACL, if the groups can continue under it. That check takes many steps.
     NewAcl(Request),
     /// The operation names a session that the connection does not own.
@@ -145,6 +146,10 @@ fn shortened(error: Error) -> Error {
     WireError::from(&error).into()
 }
 
+fn without_session(op: AclOp) -> Request {
+    Request { session: SessionId::default(), seq: 0, op: op.into() }
+}
+
 /// Returns the text of the ACL that a request sets.
 fn new_acl(request: &Request) -> Option<&str> {
     match &request.op {
@@ -167,7 +172,6 @@ impl ClientService {
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             scheduler: ClientScheduler::default(),
             member: OnceLock::new(),
-            caught_up: AtomicBool::new(false),
             uses_tls: AtomicBool::new(false),
             default_acl_update: Arc::new(Semaphore::new(1)),
             rejected: Mutex::default(),
@@ -175,21 +179,68 @@ impl ClientService {
     }
 
     /// Connects the service to its member, once the member has started.
-    pub fn bind(self: &Arc<ClientService>, member: ConsensusHandle) {
-        let service = Arc::downgrade(self);
-        member.admit_forwarded_with(Box::new(move |name, ledger, proposal| {
-            let service = service.upgrade().ok_or(Status::Closed)?;
-            let certified = service.uses_tls.load(SeqCst).then_some(name);
-            let client = (certified, &service.accounts.of(name));
-            let reservation = service.access.admit_forwarded(ledger, client, proposal)?;
-            Ok(Arc::new(reservation))
-        }));
+    pub fn bind(&self, member: ConsensusHandle) {
         drop(self.member.set(member));
     }
 
-    /// See [`ClientAccess::permissions_under`].
-    pub fn permissions_under(&self, text: &str) -> Result<Arc<AclTable>> {
-        self.access.permissions_under(text)
+    /// See [`ClientAccess::authorize`].
+    pub fn authorize(&self, name: &str, ledger: &Ledger, proposal: Request) -> Result<Request> {
+        self.access.authorize(ledger, self.certified(name), proposal)
+    }
+
+    /// See [`ClientAccess::reserve_forwarded`].
+    pub fn reserve(
+        &self,
+        name: &str,
+        ledger: &Ledger,
+        proposal: &Request,
+    ) -> Result<QuotaReservation> {
+        let sender = (self.certified(name), &self.accounts.of(name));
+        Ok(Arc::new(self.access.reserve_forwarded(ledger, sender, proposal)?))
+    }
+
+    /// Returns the name in the certificate of any member's client, if it has one.
+    fn certified<'a>(&self, name: &'a str) -> Option<&'a str> {
+        self.uses_tls.load(SeqCst).then_some(name)
+    }
+
+    /// Returns the permissions that would apply if `text` became the cluster's ACL, and the
+    /// operation that must precede that; see [`super::acl_file::AclFile::erasure`].
+    pub fn plan_acl(&self, text: &str) -> Result<(Arc<AclTable>, Option<Request>)> {
+        let (member, file, new) = (self.member()?, &self.access.file, AclTable::parse(text)?);
+        let erasure = text.is_empty().then(|| file.erasure(member)).flatten();
+        let permissions = if new.allows_all() && erasure.is_none() {
+            member.read_local(|ledger| file.fallback(ledger))?
+        } else {
+            Arc::new(new)
+        };
+        Ok((permissions, erasure.map(without_session)))
+    }
+
+    /// Returns whether this member has no `acl_file`, and may yet learn of an ACL.
+    pub fn awaits_acl(&self) -> bool {
+        let file = &self.access.file;
+        !file.exists() && !self.member().is_ok_and(|member| file.knows_acl(member))
+    }
+
+    /// Records this member's `acl_file` without waiting for a client. Call this regularly once the
+    /// member has caught up.
+    pub fn maintain_acl(&self) {
+        let Ok(member) = self.member() else { return };
+        self.access.file.confirm_acl(member);
+        let leader_has_no_file = || {
+            let leader = member.status().ok().and_then(|status| status.leader);
+            leader.is_some_and(|leader| !member.members_with_acl_file().contains(&leader))
+        };
+        if let Ok(recorded) = member.read_local(Ledger::default_acl)
+            && let Some(op) = self.access.file.record(
+                recorded.as_ref(),
+                || member.is_leader(),
+                leader_has_no_file,
+            )
+        {
+            self.record_acl_file(member, None, op);
+        }
     }
 
     /// Returns the effective ACL for this member's clients.
@@ -266,25 +317,50 @@ impl ClientService {
 
     /// Returns whether this member's copy of the ACL is recent enough to serve `request`.
     fn is_acl_current(&self, request: &ClientRequest) -> bool {
-        if self.caught_up.load(SeqCst) {
+        let query = match request {
+            ClientRequest::Query(query) | ClientRequest::LongQuery(query) => Some(query),
+            _ => None,
+        };
+        if matches!(request, ClientRequest::Attach { .. })
+            || matches!(query, Some(ClientQuery::Members))
+        {
             return true;
         }
-        let query = match request {
-            ClientRequest::Query(query) | ClientRequest::LongQuery(query) => query,
-            request => return matches!(request, ClientRequest::Attach { .. }),
-        };
-        match query {
-            ClientQuery::Members => true,
-            // These queries must work without a quorum, so they normally do not wait for a
-            // linearizable read. They use the ACL in the local ledger, which may date from before a
-            // restart. They do wait if the local ledger is still empty (its applied index is 0).
-            ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_) => {
-                self.member().is_ok_and(|member| {
-                    member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false)
-                })
-            }
-            ClientQuery::Ledger(_) => false,
+        let (Ok(member), file) = (self.member(), &self.access.file) else { return false };
+        // These must not be overtaken while they wait. A leader authorizes an operation again when
+        // it proposes it, and the end of a watch needs no permission.
+        let is_ordered = matches!(request, ClientRequest::Run { .. } | ClientRequest::Unwatch(_));
+        if !is_ordered && member.is_new_leader() {
+            return false;
         }
+        // These queries must work without a quorum, so a member that has a file serves them by the
+        // ACL from before its restart, unless its ledger is still empty.
+        let is_local = matches!(
+            query,
+            Some(ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_))
+        );
+        let has_ledger =
+            || member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false);
+        file.knows_acl(member) || (is_local && file.exists() && has_ledger())
+    }
+
+    /// Waits until this member's copy of the ACL is recent enough to serve any request.
+    async fn await_acl(&self, from: &Connection) -> Result<()> {
+        let _admitted = self.scheduler.admit_read(from).await?;
+        let (member, file) = (self.member()?, &self.access.file);
+        if !file.knows_acl(member) || member.is_new_leader() {
+            self.scheduler.catch_up(member, from).await?;
+        }
+        let deadline = now() + RECORD_WAIT;
+        while !file.confirm_acl(member) {
+            if now() >= deadline {
+                let reason = "this member has no acl_file, and the members that have one have not \
+                              recorded it yet";
+                return Err(Error::new(Status::Unavailable, reason));
+            }
+            tokio::time::sleep(RECORD_WAIT / 20).await;
+        }
+        Ok(())
     }
 
     fn serve(
@@ -398,13 +474,19 @@ impl ClientService {
         if let Err(error) = fits {
             return reject(error);
         }
-        let default_acl = member.read_local(|ledger| {
-            self.access.review_acl_file(ledger);
+        let file = &self.access.file;
+        let recorded = member.read_local(|ledger| {
+            file.review(ledger);
             ledger.default_acl()
         });
-        match default_acl {
-            Ok(recorded) => self.update_default_acl(&member, account.name(), recorded.as_ref()),
+        let recorded = match recorded {
+            Ok(recorded) => recorded,
             Err(error) => return reject(error),
+        };
+        if let Some(op) =
+            file.record(recorded.as_ref(), || member.is_leader(), || recorded.is_none())
+        {
+            self.record_acl_file(&member, Some(account.name()), op);
         }
         let charge = from.charge_request(ops.len() * ITEM_BYTES);
         let batch = Batch { member, from, account, arrival: now(), timeout };
@@ -433,9 +515,9 @@ impl ClientService {
                 // The rare cases are boxed, so that their state does not enlarge every request.
                 let result = match running {
                     ClientOperation::Submitted(receiver) => wait_for_result(receiver).await,
-                    ClientOperation::OverQuota(request) => {
+                    ClientOperation::Doubtful(request) => {
                         let must_catch_up = !std::mem::replace(&mut is_caught_up, true);
-                        Box::pin(service.recheck_quota(&batch, request, must_catch_up)).await
+                        Box::pin(service.recheck(&batch, request, must_catch_up)).await
                     }
                     ClientOperation::NewAcl(request) => {
                         Box::pin(service.check_acl_and_run(&batch, request)).await
@@ -507,9 +589,13 @@ impl ClientService {
                     let timeout = batch.time_left(start);
                     ClientOperation::Submitted(batch.submit(request, timeout, admitted))
                 }
-                Err(Denial::OverQuota(_)) => Parked::new(request)
-                    .map_or_else(ClientOperation::Rejected, ClientOperation::OverQuota),
-                Err(Denial::Rejected(error)) => ClientOperation::Rejected(shortened(error)),
+                Err(Denial::Rejected(error))
+                    if error.status() != Status::Forbidden || !batch.member.is_new_leader() =>
+                {
+                    ClientOperation::Rejected(shortened(error))
+                }
+                Err(_) => Parked::new(request)
+                    .map_or_else(ClientOperation::Rejected, ClientOperation::Doubtful),
             }
         };
         let mut running = Vec::new();
@@ -522,41 +608,42 @@ impl ClientService {
         running
     }
 
-    /// Records this member's `acl_file` in the ledger, in the client's turn and so ahead of its
-    /// operations. After a failure, the next operation tries again.
-    fn update_default_acl(
-        &self,
-        member: &ConsensusHandle,
-        client: &ClientName,
-        recorded: Option<&Arc<AclTable>>,
-    ) {
-        if let Some(op) = self.access.default_acl_update(recorded, || member.is_leader())
-            && let Ok(source) = member.own_source()
+    /// Submits the record of this member's `acl_file`, unless one is in flight. In the turn of a
+    /// `client`, it precedes that client's operations. After a failure, a later call tries again.
+    fn record_acl_file(&self, member: &ConsensusHandle, client: Option<&ClientName>, op: AclOp) {
+        if let Ok(source) = member.own_source()
             && let Ok(permit) = self.default_acl_update.clone().try_acquire_owned()
         {
-            let request = Request { session: SessionId::default(), seq: 0, op: op.into() };
+            let client = client.map_or_else(|| source.name.as_str().into(), ClientName::clone);
+            let request = without_session(op);
             let request = request.audited(|| source).unwrap_or(request);
             let done = Box::new(move |_| drop(permit));
-            member.submit_early(client.clone(), None, request, DEFAULT_ACL_TIMEOUT, done);
+            member.submit_early(client, None, request, DEFAULT_ACL_TIMEOUT, done);
         }
     }
 
     /// Executes an operation that sets an ACL, unless that would stop a serving group.
     async fn check_acl_and_run(&self, batch: &Batch, request: Request) -> Result<Outcome> {
         let Batch { member, from, .. } = batch;
-        let acl = self.permissions_under(new_acl(&request).unwrap_or_default())?;
+        self.scheduler.catch_up(member, from).await?;
+        let (acl, erasure) = self.plan_acl(new_acl(&request).unwrap_or_default())?;
         let mut next = Some(GroupId::default());
         while let Some(after) = next {
             let check = || member.read_local(|ledger| acl.check_keeps_groups(ledger, after))?;
             next = self.scheduler.run(member, from, || "check of an ACL", check).await?;
         }
+        if let Some(erasure) = erasure {
+            // It comes first, so that the recorded file never applies in place of the stored ACL.
+            let admitted = self.admit(batch, &request)?;
+            wait_for_result(batch.submit(erasure, batch.time_left_after_wait()?, admitted)).await?;
+        }
         self.run_after_wait(batch, request).await
     }
 
-    /// Repeats the quota check after a linearizable read, and executes the operation if the check
-    /// passes. The first check may have run before this member applied the client's recent
-    /// releases.
-    async fn recheck_quota(
+    /// Repeats the admission after a linearizable read, and executes the operation if it passes.
+    /// The first check may have run before this member applied the client's recent releases, or a
+    /// new ACL.
+    async fn recheck(
         &self,
         batch: &Batch,
         request: Parked<Request>,
@@ -699,6 +786,7 @@ impl ClientService {
             Query::Grants(grants) => {
                 grants.iter().all(|g| is_own(g.session) || has_ended(g.session))
             }
+            Query::Waits(waits) => waits.iter().all(|w| is_own(w.session) || has_ended(w.session)),
             _ => false,
         };
         if is_about_own_sessions {
@@ -773,9 +861,9 @@ impl ClientService {
 
     async fn admin(self: Arc<Self>, from: Connection, command: AdminCommand) -> Result<Bytes> {
         let member = self.require_admin(&from)?;
-        // A leader with a quorum has the current ACL. It does not wait for its log, because the
-        // command may be the remedy for a leader that cannot commit.
-        if !member.status().is_ok_and(|status| status.is_leader) {
+        // A leader with a quorum has the current ACL, unless it is new. It does not wait for its
+        // log, because the command may be the remedy for a leader that cannot commit.
+        if !member.status().is_ok_and(|status| status.is_leader) || member.is_new_leader() {
             self.scheduler.catch_up(member, &from).await?;
             self.require_admin(&from)?;
         }
@@ -837,12 +925,7 @@ impl ConnectionHandler for Arc<ClientService> {
         }
         let service = self.clone();
         Box::pin(async move {
-            let admitted = service.scheduler.admit_read(&from).await?;
-            if !service.caught_up.load(SeqCst) {
-                service.scheduler.catch_up(service.member()?, &from).await?;
-            }
-            drop(admitted);
-            service.caught_up.store(true, SeqCst);
+            service.await_acl(&from).await?;
             // The request has waited in its encoded form, which is the smaller one.
             service.serve(from, client::decode_request(&request.body)?).await
         })

@@ -56,6 +56,9 @@ pub enum Access {
     },
 }
 
+const NEEDS_PASSWORD: &str = "requires authentication; set sentinel_password_file to a file, or to \
+                              `off` to show the groups' addresses to anyone";
+
 /// The options of a [`Server`].
 #[derive(Debug)]
 pub struct ServerOptions {
@@ -85,6 +88,8 @@ struct Shared {
     sentinels: Vec<Address>,
     /// The member's node ID, which is known once the server starts.
     node: String,
+    /// With [`Access::Unspecified`], the member, which may learn of an ACL after the server starts.
+    unprotected: Option<Node>,
     passwords: Option<watch::Receiver<Passwords>>,
     tls: Option<watch::Receiver<ListenerCertificate>>,
 }
@@ -116,8 +121,15 @@ impl Server {
         let outage = Some("the cluster has not responded yet".to_owned());
         let (view, receiver) = watch::channel(Arc::new(View { topology: None, outage }));
         let events = broadcast::Sender::new(MAX_PENDING_CHANGES);
-        let shared =
-            Shared { view: receiver, events, sentinels, node: String::new(), passwords, tls };
+        let shared = Shared {
+            view: receiver,
+            events,
+            sentinels,
+            node: String::new(),
+            unprotected: None,
+            passwords,
+            tls,
+        };
         Ok(Server { address, access, clients: Clients::within_descriptor_limit(), view, shared })
     }
 
@@ -129,10 +141,11 @@ impl Server {
     /// requires authentication.
     pub fn start(self, node: &Node) -> Result<(), String> {
         self.check_exposure(node)?;
-        let Server { address, clients, view, mut shared, .. } = self;
+        let Server { address, access, clients, view, mut shared } = self;
+        shared.unprotected = (access == Access::Unspecified).then(|| node.clone());
         shared.node = node.id().to_string();
         if let Some(tls) = shared.tls.clone() {
-            spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry))?;
+            spawn("sentinel-expiry", move || ChainExpiry::monitor(|| tls.borrow().expiry.clone()))?;
         }
         let shards = node.shards(None, &ReplicationOptions::default());
         let shards = shards.map_err(|error| error.message().to_owned())?;
@@ -152,10 +165,7 @@ impl Server {
         let is_remote = !self.address.ip().is_loopback();
         if self.access == Access::Unspecified && (is_remote || node.restricts_access()) {
             let subject = if is_remote { "remote access" } else { "the cluster" };
-            return Err(format!(
-                "sentinel_listen: {subject} requires authentication; set sentinel_password_file to \
-                 a file, or to `off` to show the groups' addresses to anyone"
-            ));
+            return Err(format!("sentinel_listen: {subject} {NEEDS_PASSWORD}"));
         }
         if is_remote && self.shared.passwords.is_some() && self.shared.tls.is_none() {
             tracing::warn!(
@@ -264,6 +274,11 @@ impl Shared {
         }
     }
 
+    /// Returns whether serving a client would bypass the cluster's ACL unasked.
+    fn is_exposed(&self) -> bool {
+        self.unprotected.as_ref().is_some_and(Node::restricts_access)
+    }
+
     /// Serves one request or event at a time, so nothing accumulates for a client that is slow.
     async fn converse(
         &self,
@@ -281,6 +296,9 @@ impl Shared {
                 biased;
                 () = sleep_until(login_deadline), if !session.is_authenticated => break,
                 change = events.recv(), if is_subscriber => {
+                    if self.is_exposed() {
+                        break;
+                    }
                     for event in change.map_err(io::Error::other)?.iter() {
                         let messages = session.subscriptions.messages(event);
                         send(&mut stream, messages, session.protocol).await?;
@@ -312,6 +330,12 @@ impl Shared {
                     Discovery { view: &view, sentinels: &self.sentinels, node: &self.node },
                 )
             };
+            // This follows the read of the view, which may be as recent as the ACL.
+            if self.is_exposed() {
+                let reply = resp::error(&format!("DENIED the cluster {NEEDS_PASSWORD}"));
+                send(&mut stream, vec![reply], session.protocol).await?;
+                break;
+            }
             if std::mem::take(&mut session.has_wrong_password) {
                 record_wrong_password();
             }

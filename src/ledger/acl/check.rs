@@ -6,7 +6,6 @@ use crate::base::escape::escape;
 use crate::base::{Error, Key, Result, SessionId, Status};
 
 use super::super::catalog::{self, CatalogOp, CatalogStep};
-use super::super::claims::ClaimOp;
 use super::super::command::{Op, Request};
 use super::super::components::{ComponentOp, ComponentQuery};
 use super::super::gates::{GateOp, GateQuery};
@@ -109,7 +108,7 @@ impl AclTable {
             | Op::EndSessions { .. }
             | Op::EndSessionsUpTo { .. } => self.require(client, Permission::Admin, ALL),
             Op::Component(ComponentOp::Replication(op)) => self.check_route_op(sender, op),
-            Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => require_lock(job),
+            Op::Component(ComponentOp::Claims(op)) => require_lock(op.job()),
             Op::Component(ComponentOp::Gossip(op)) => match op {
                 GossipOp::Join { .. } => self.require(client, Permission::Lock, GOSSIP_WATCH_KEY),
                 GossipOp::Keys(_) => self.require(client, Permission::Admin, ALL),
@@ -148,25 +147,41 @@ impl AclTable {
         }
     }
 
-    /// Authorizes a request again, in the form in which another member has proposed it.
+    /// Authorizes a request again, in the form in which a member has proposed it. Replaces the
+    /// [`super::Caller`] that the member has derived from its own ACL.
     ///
     /// # Errors
     /// Same as [`AclTable::require`].
-    pub(crate) fn check_proposal(
+    pub(crate) fn authorize_proposal(
         &self,
         ledger: &Ledger,
         client: Option<&str>,
-        proposal: &Request,
-    ) -> Result<()> {
-        let op = match &proposal.op {
-            _ if self.allows_all() => return Ok(()),
-            Op::Audited(audited) => audited.to_op(),
-            Op::Client(wrapped) => Op::Component(wrapped.op.clone()),
-            // The member sends this in a client's turn, and never accepts it from a client.
-            Op::Component(ComponentOp::Acl(AclOp::SetDefault(_))) => return Ok(()),
-            _ => return self.check_request(ledger, client, proposal),
-        };
-        self.check_proposal(ledger, client, &Request { op, ..*proposal })
+        proposal: Request,
+    ) -> Result<Request> {
+        match proposal.op {
+            Op::Audited(audited) => {
+                let request = Request { op: audited.to_op(), ..proposal };
+                let request = self.authorize_proposal(ledger, client, request)?;
+                Ok(request.audited(|| audited.source).unwrap_or(request))
+            }
+            Op::Client(wrapped) => {
+                let request = Request { op: Op::Component(wrapped.op), ..proposal };
+                self.authorize_proposal(ledger, client, request)
+            }
+            // A member sends this in a client's turn, and never accepts it from a client. The empty
+            // text is a part of the client's command that removes the ACL.
+            Op::Component(ComponentOp::Acl(AclOp::SetDefault(ref text))) => {
+                if text.is_empty() {
+                    self.require(client, Permission::Admin, ALL)?;
+                }
+                Ok(proposal)
+            }
+            _ => {
+                self.check_request(ledger, client, &proposal)?;
+                let caller = self.caller(client, &proposal.op);
+                Ok(proposal.with_caller(caller))
+            }
+        }
     }
 
     /// Authorizes an operation that affects only what the sender's session already has. `check` is
@@ -273,6 +288,9 @@ impl AclTable {
             Query::Grants(grants) => grants
                 .iter()
                 .try_for_each(|grant| self.require(client, Permission::Read, grant.key.as_bytes())),
+            Query::Waits(waits) => waits
+                .iter()
+                .try_for_each(|wait| self.require(client, Permission::Read, wait.key.as_bytes())),
             Query::Component(ComponentQuery::Schedules(
                 OrchQuery::Schedule(id)
                 | OrchQuery::Unschedulable(id)

@@ -91,7 +91,8 @@ impl Ledger {
             | Query::Held { .. }
             | Query::Component(_)
             | Query::Busiest { .. }
-            | Query::Grants(_) => return None,
+            | Query::Grants(_)
+            | Query::Waits(_) => return None,
         })
     }
 }
@@ -126,6 +127,7 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
         | QueryResult::Holder(_)
         | QueryResult::Busiest(_)
         | QueryResult::Grants(_)
+        | QueryResult::Waits(_)
         | QueryResult::Component(
             ComponentResult::Schedules(_)
             | ComponentResult::Acl(_)
@@ -153,7 +155,8 @@ fn remove_unreadable_objects(result: &mut CatalogQueryResult, can_read: &dyn Fn(
         | CatalogQueryResult::Names(_)
         | CatalogQueryResult::Hosts(_)
         | CatalogQueryResult::Changes(_)
-        | CatalogQueryResult::Position(_) => {}
+        | CatalogQueryResult::Position(_)
+        | CatalogQueryResult::Reload(_) => {}
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! An operator defines both in one text document; see [`AclTable::parse`]. The ledger replicates
 //! that text to all members. If the text has no permission rules, each member uses those of its own
-//! `acl_file` setting, if any. The member that receives a request enforces the ACL before it
-//! proposes the request.
+//! `acl_file` setting, or else those of the file that the ledger has recorded. The member that
+//! receives a request enforces the ACL before it proposes the request.
 //!
 //! Some checks depend on the state of a component. The receiving member's copy of that state may be
 //! stale, so those checks run later, when the operation is applied. They use the client's name and

@@ -1,5 +1,6 @@
 //! Operations and queries for the ACL.
 
+use super::super::command::{Op, Request};
 use super::super::components::ComponentOp;
 use super::super::key_range::KeyRange;
 use super::super::view::ClientUsage;
@@ -55,16 +56,28 @@ pub struct ClientOp {
     pub op: ComponentOp,
 }
 
+impl Request {
+    /// Attaches a client's limits to an operation on a component.
+    pub(crate) fn with_caller(self, caller: Option<Caller>) -> Request {
+        let op = match (self.op, caller) {
+            (Op::Component(op), Some(caller)) => Op::Client(Box::new(ClientOp { caller, op })),
+            (op, _) => op,
+        };
+        Request { op, ..self }
+    }
+}
+
 /// An operation on the ACL.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclOp {
     /// Replaces the entire ACL text. If the text has no permission rules, each member falls back to
-    /// the permissions in its own `acl_file` setting. If the text has no quota rules either, the
-    /// quotas also come from that file.
+    /// the permissions in its own `acl_file` setting, or else to the recorded file. If the text has
+    /// no quota rules either, the quotas also come from that file.
     #[n(0)]
     Set(#[n(0)] String),
     /// Records the text of a member's `acl_file`. While the ACL has no permission rules, the ledger
-    /// derives the servers' permissions on groups from this text.
+    /// derives the servers' permissions on groups from this text. Only the removal of the ACL
+    /// records the empty text.
     #[n(1)]
     SetDefault(#[n(0)] String),
 }

@@ -185,7 +185,8 @@ def test_permission_applies_only_to_its_prefix(acl_cluster: TlsCluster) -> None:
             with pytest.raises(tenure.ForbiddenError, match=r'`lock` permission on "y/1"'):
                 client.acquire_all(keys)
         # Hidden keys do not count towards the limit.
-        assert [key for key, _ in client._open.locks("", None, 1)] == [b"x/held"]
+        page = client._open.locks("", None, 1, client._holders)
+        assert [info.key for info in page] == [b"x/held"]
         assert [info.key for info in client.locks()] == [b"x/held"]
         assert list(client.locks("y")) == []
         with wire.RawConnection(

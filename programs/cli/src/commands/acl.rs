@@ -10,8 +10,9 @@ use crate::files::InputFile;
 use crate::name::Name;
 use crate::output::notice;
 
-const NO_ACL: &str = "no ACL is set in the cluster, so each member's `acl_file` applies, such as \
-                      default.acl; a member without one gives every client all permissions";
+const NO_ACL: &str = "no ACL is set in the cluster, so the members' `acl_file` applies, such as \
+                      default.acl, or else the cluster's record of that file; without either, \
+                      every client has all permissions";
 
 #[derive(clap::Subcommand)]
 pub enum Action {
@@ -28,7 +29,7 @@ pub enum Action {
     },
     /// Remove the stored ACL and its quotas, and return to the members' `acl_file`
     ///
-    /// A member without that setting then gives every client all permissions.
+    /// If no running member has that setting, every client then has all permissions.
     Remove,
     /// End all sessions of a client, with its locks and registrations
     ///

@@ -204,7 +204,7 @@ impl Fixture {
             Resource::CheckpointBytes => {
                 let token = self.ledger.with_orchestrator(|state| state.run(2)?.token).unwrap();
                 let (end, message) = (AttemptOutcome::Succeeded, String::new());
-                OrchOp::Finish { run: 2, token, end, message, now_ms: 1 }.into()
+                OrchOp::Finish { run: 2, token, end, message, now_ms: 1, report: None }.into()
             }
             Resource::Jobs
             | Resource::Campaigns
