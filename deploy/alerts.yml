@@ -219,6 +219,13 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.node }} is unreliable"
           runbook_url: *runbook_url
+      - alert: TenureTokensAhead
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="tokens_ahead"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Fencing tokens are ahead of the clock"
+          runbook_url: *runbook_url
       - alert: TenureDiskSlow
         expr: max by (job, id, node, subject) (tenure_alert_active{id="disk_slow"})
         for: 5m
@@ -232,7 +239,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.node }} has expired, or expires within 14 days"
+          summary: "The certificate of {{ $labels.node }} has expired, or expires soon"
           runbook_url: *runbook_url
       - alert: TenureCertificateReload
         expr: max by (job, id, node, subject) (tenure_alert_active{id="certificate_reload"})
@@ -240,6 +247,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} cannot reload its certificate"
+          runbook_url: *runbook_url
+      - alert: TenureRevocationsDiffer
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="revocations_differ"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} has a different list of revoked certificates"
           runbook_url: *runbook_url
       - alert: TenureScheduleFailed
         expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_failed"})

@@ -14,7 +14,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use openraft::{ChangeMembers, ServerState};
-use tokio::sync::{Notify, OwnedMutexGuard, Semaphore, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::change::RaftProposal;
@@ -28,7 +28,7 @@ use super::members::health::HealthTracker;
 use super::members::roster::{NodeInstance, RosterChange};
 use super::members::seeds::WaitingReason;
 use super::options::ConsensusOptions;
-use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
+use super::proposals::batch::{Authority, ClientName, Forwarding, OutcomeCallback, Submitter};
 use super::proposals::commit_demand::CommitDemand;
 use super::proposals::early_releases::{EarlyReleases, ReleaseOrigin, Suspension};
 use super::proposals::queue::ProposalQueue;
@@ -41,16 +41,11 @@ use super::transport::wire::{SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, ProposalResponder, TypeConfig};
 use crate::base::rejections::Rejections;
 use crate::base::sync::lock;
-use crate::base::{CollectTree, Error, Result, Status};
-use crate::ledger::{Ledger, Op, Outcome, Request};
+use crate::base::{CollectTree, Error, Result, Status, watch};
+use crate::ledger::{Op, Outcome, Request};
 
 /// Read-index requests may fill half of the connection to the leader, which also carries renewals.
 const READ_INDEX_REQUESTS: usize = 2_048;
-
-/// On the leader: admits an operation that another member has forwarded for the named client, or
-/// returns the error with which it fails.
-pub(crate) type ClientAdmission =
-    Box<dyn Fn(&str, &Ledger, &Request) -> Result<super::QuotaReservation> + Send + Sync>;
 
 /// This node's view of its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +102,8 @@ pub(crate) struct MemberCore {
     pub raft_id: u64,
     pub shared: StateMachineContext,
     pub queue: ProposalQueue,
-    /// The name under which this process's own operations take their turns.
+    /// The name under which this process's own operations take their turns. It is empty, so that
+    /// they share no backlog, and hence no forwarded batch, with a client.
     own_name: ClientName,
     pub early_releases: Arc<EarlyReleases>,
     pub commit_demand: CommitDemand,
@@ -151,7 +147,6 @@ pub(crate) struct MemberCore {
     pub incoming_snapshot: tokio::sync::Mutex<Option<IncomingSnapshot>>,
     /// Admission state for nodes outside the local membership.
     pub admission: AdmissionState,
-    pub client_admission: OnceLock<ClientAdmission>,
     /// Counter that makes snapshot transfer IDs unique.
     pub next_transfer_id: AtomicU64,
     /// Number of leaders that this member has seen since it started.
@@ -175,7 +170,7 @@ impl MemberCore {
         MemberCore {
             raft_id: raft_id_of(options.disk_id),
             queue: ProposalQueue::new(options.bounds),
-            own_name: options.name.as_str().into(),
+            own_name: "".into(),
             early_releases: Arc::default(),
             commit_demand: CommitDemand::default(),
             read_index_requests: Semaphore::new(READ_INDEX_REQUESTS),
@@ -208,7 +203,6 @@ impl MemberCore {
             stopped: watch::Sender::new(None),
             incoming_snapshot: tokio::sync::Mutex::default(),
             admission: AdmissionState::default(),
-            client_admission: OnceLock::new(),
             next_transfer_id: AtomicU64::new(1),
             leader_changes: AtomicU64::new(0),
             options,
@@ -236,6 +230,22 @@ impl MemberCore {
             (_, Some(leader)) if leader != self.raft_id => RaftRole::Follower { leader },
             _ => RaftRole::Leaderless,
         }
+    }
+
+    /// Returns whether the last applied entry is of `term`.
+    pub fn has_applied_term(&self, term: u64) -> bool {
+        self.shared.live().state.applied.is_some_and(|applied| applied.term == term)
+    }
+
+    /// Returns the term, if this node is its leader and has applied all entries of earlier terms.
+    pub fn established_term(&self) -> Option<u64> {
+        let RaftRole::Leader { term } = self.role() else { return None };
+        self.has_applied_term(term).then_some(term)
+    }
+
+    /// Returns whether this member has applied everything that was committed before it started.
+    pub fn has_caught_up(&self) -> bool {
+        self.is_bootstrapped() && (self.is_recorded(&self.me) || self.established_term().is_some())
     }
 
     /// Returns whether this node is the leader and a quorum has responded recently.
@@ -266,6 +276,7 @@ impl MemberCore {
     pub fn submitter(&self, forwarding: Forwarding) -> Submitter {
         Submitter {
             client: self.own_name.clone(),
+            authority: Authority::Member,
             timeout: self.options.timeout,
             forwarding,
             reservation: None,
@@ -322,6 +333,7 @@ impl MemberCore {
         let is_own = |at| self.role() == RaftRole::Leader { term: at };
         let may_hold = origin == ReleaseOrigin::Connection
             && !ledger.has_waiters(key)
+            && !lock(&self.shared.watches).matches(key)
             && live.state.applied.is_some_and(|applied| is_own(applied.term));
         self.queue.submit_ordered(&from, request, &|request| ledger.cost(request), may_hold, done)
     }

@@ -15,6 +15,7 @@ pub(crate) fn error_for_peers(error: Error) -> Error {
         Status::Unavailable
         | Status::InvalidArgument
         | Status::NotFound
+        | Status::Forbidden
         | Status::Limit
         | Status::Misuse
         | Status::Unsafe

@@ -69,4 +69,5 @@ pub(crate) use transport::peer_transport::{PeerTransport, Unconnected};
 pub use transport::serve::PeerServer;
 #[cfg(test)]
 pub(crate) use transport::wire::{MessageLane, is_message};
+pub use types::MEMBERS_MAX;
 pub(crate) use types::MemberIdentity;

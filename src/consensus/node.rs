@@ -24,7 +24,7 @@ use super::members::roster::NodeInstance;
 use super::members::{addresses, discovery, health, limits, seeds};
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
-use super::proposals::batch::{ClientName, Forwarding, OutcomeCallback, Submitter};
+use super::proposals::batch::{Authority, ClientName, Forwarding, OutcomeCallback, Submitter};
 use super::proposals::early_releases::ReleaseOrigin;
 use super::proposals::stamper::Stamper;
 use super::runtime::{now, spawn, spawn_on};
@@ -48,7 +48,7 @@ use crate::base::timekeeping::{self, TimingCriticalGuard};
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, FeatureLevel, Result, Status as Code, process};
 use crate::ledger::{CommandSource, Ledger, Query, QueryResult, Request, WatchRegistry};
-use crate::net::{AdminCommand, MemberHealth};
+use crate::net::{AdminCommand, Connection, MemberHealth, Party};
 use crate::store::{ClockMarkFile, LogStore, StateStore};
 
 const READ_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -347,6 +347,9 @@ async fn monitor(core: Arc<MemberCore>) {
         if core.is_bootstrapped() && core.is_recorded(&core.me) {
             limits::warn_of_differences(&core, &mut compared_params);
             log_divergence(&core, &mut logged_divergence);
+        }
+        if core.has_caught_up() {
+            core.shared.observer.maintain();
         }
         tokio::select! {
             biased;
@@ -672,7 +675,8 @@ impl ConsensusHandle {
     }
 
     /// Like [`Consensus::submit_early`], but for a client. Times out after `limit` if that is
-    /// shorter than the request timeout.
+    /// shorter than the request timeout. The caller must have authorized the request by the local
+    /// ledger, without waiting since.
     pub fn submit_early(
         &self,
         client: ClientName,
@@ -686,6 +690,7 @@ impl ConsensusHandle {
                 let timeout = limit.min(core.options.timeout);
                 let from = Submitter {
                     client,
+                    authority: Authority::Client { checked_in: core.established_term() },
                     timeout,
                     forwarding: Forwarding::EarlyRelease,
                     reservation,
@@ -705,11 +710,30 @@ impl ConsensusHandle {
         linearize(&self.core()?).await
     }
 
-    /// Sets the check of the clients' operations that other members forward. Call this once.
-    pub(crate) fn admit_forwarded_with(&self, admission: super::core::ClientAdmission) {
-        if let Ok(core) = self.core() {
-            core.client_admission.get_or_init(|| admission);
-        }
+    /// Returns whether this member has applied everything that was committed before it started.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.core().is_ok_and(|core| core.has_caught_up())
+    }
+
+    /// Returns whether this member is the leader, but has yet to apply an entry of its term.
+    pub(crate) fn is_new_leader(&self) -> bool {
+        self.core().is_ok_and(
+            |core| matches!(core.role(), RaftRole::Leader { term } if !core.has_applied_term(term)),
+        )
+    }
+
+    /// Returns the names of the other members that are connected and have an `acl_file`. Visits all
+    /// connections.
+    pub(crate) fn members_with_acl_file(&self) -> Vec<String> {
+        let Ok(core) = self.core() else { return Vec::new() };
+        let connections = core.transport.endpoint().map(|net| net.connections());
+        let name_of = |connection: &Connection| {
+            let hello = &connection.remote().hello;
+            let Party::Node(name) = &hello.party else { return None };
+            (hello.has_acl_file.0 && connection.is_open() && core.is_member(name, hello.disk_id))
+                .then(|| name.clone())
+        };
+        connections.iter().flatten().filter_map(name_of).collect()
     }
 
     /// Returns the member's record of its steps.

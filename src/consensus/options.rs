@@ -59,6 +59,9 @@ pub struct ConsensusOptions {
     /// If this cluster replaces a lost one: the last fencing token known from the lost cluster. New
     /// tokens start above this value. The value is 0 for any other cluster.
     pub previous_last_token: u64,
+    /// Whether the data is deleted when this process exits. A new cluster then starts at token 1,
+    /// and not at cluster time.
+    pub is_temporary: bool,
     /// Ledger parameters. They must be the same on all initial members.
     pub params: Params,
     /// Heartbeat and election timing.

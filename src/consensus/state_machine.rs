@@ -20,12 +20,13 @@ use super::log::encoding::{LoggedMembership, RaftPosition};
 use super::log::snapshot::{
     self, ClusterSnapshotHeader, RaftSnapshot, SnapshotContent, SnapshotWorkers,
 };
+use super::proposals::batch::QuotaReservation;
 use super::runtime::now;
 use super::steps::{SLICE, Steps};
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::ledger::{Event, KeyPattern, WatchRegistry, WatchStart};
+use crate::ledger::{Event, KeyPattern, Ledger, Request, WatchRegistry, WatchStart};
 use crate::store::StateStore;
 
 /// Number of entries after which a snapshot is due. An entry occupies about 200 bytes of memory in
@@ -74,6 +75,33 @@ pub trait ConsensusObserver: Send + Sync {
     /// Receives an operator-facing description of a leader or membership change.
     fn cluster_changed(&self, change: &str) {
         let _ = change;
+    }
+
+    /// Called at every heartbeat or election timeout, once this member has applied everything that
+    /// was committed before it started.
+    fn maintain(&self) {}
+
+    /// On the leader: authorizes an operation that a member has admitted for `client`, and returns
+    /// it with the limits that apply now. `ledger` is locked meanwhile.
+    ///
+    /// # Errors
+    /// The error with which the operation fails.
+    fn authorize(&self, _client: &str, _ledger: &Ledger, proposal: Request) -> Result<Request> {
+        Ok(proposal)
+    }
+
+    /// On the leader: reserves the quota for an operation that another member has admitted for
+    /// `client`. `ledger` is locked meanwhile.
+    ///
+    /// # Errors
+    /// The error with which the operation fails.
+    fn reserve(
+        &self,
+        _client: &str,
+        _ledger: &Ledger,
+        _proposal: &Request,
+    ) -> Result<Option<QuotaReservation>> {
+        Ok(None)
     }
 
     /// Responds to another member's [`super::Consensus::call`]. Unlike the other methods, this

@@ -24,7 +24,7 @@ pub struct MemberIdentity {
 }
 
 /// Maximum number of members, including learners.
-pub(super) const MEMBERS_MAX: usize = 256;
+pub const MEMBERS_MAX: usize = 256;
 /// Maximum address length, in bytes.
 const ADDRESS_MAX: usize = 300;
 

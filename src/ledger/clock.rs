@@ -62,6 +62,12 @@ impl ReplicatedClock {
         Stamp { term: self.term, instance_id: self.instance_id, ticks_ms: self.last_ticks }
     }
 
+    /// Returns whether the anchor comes from this term and process. That always holds for a ledger
+    /// that has no log.
+    pub(super) fn is_anchored_by(&self, term: u64, instance_id: u64) -> bool {
+        self.term == term && self.instance_id == instance_id
+    }
+
     /// Discards the anchor. The next stamp sets a new anchor and does not advance the clock.
     pub(super) fn reset_anchor(&mut self) {
         *self = ReplicatedClock { now: self.now, clamped: self.clamped, ..Default::default() };
@@ -84,7 +90,7 @@ impl ReplicatedClock {
         }
         // The term alone does not identify a clock: the proposer may have restarted within the
         // term.
-        if stamp.term != self.term || stamp.instance_id != self.instance_id {
+        if !self.is_anchored_by(stamp.term, stamp.instance_id) {
             (self.term, self.instance_id, self.last_ticks) =
                 (stamp.term, stamp.instance_id, stamp.ticks_ms);
             return;

@@ -83,7 +83,8 @@ is_first_install() {
 }
 
 # Decides once whether the members have an ACL file. A cluster that ran without one keeps running
-# so, because its clients may need any permission.
+# so, because its clients may need any permission. One that has lost this Secret gets no file
+# either: its members use the ACL that they have recorded, which may be stricter than the default.
 create_acl() {
   ! get api/v1 "secrets/$ACL_SECRET" || return 0
   mkdir "$ACL_SECRET"

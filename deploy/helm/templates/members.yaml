@@ -37,7 +37,7 @@ spec:
             - { name: TENURE_TLS_CA, value: /etc/tenure/ca.pem }
             - { name: TENURE_TLS_CERT, value: /etc/tenure/$(POD).pem }
             - { name: TENURE_TLS_KEY, value: /etc/tenure/$(POD).key }
-            # Empty for a cluster that was installed without an ACL.
+            # Empty for a cluster that was installed without an ACL, or uses its recorded one.
             - name: TENURE_ACL_FILE
               valueFrom:
                 secretKeyRef: { name: {{ include "tenure.secret" (list $ "acl") }}, key: acl-file }

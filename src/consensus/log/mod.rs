@@ -496,10 +496,10 @@ impl LogWriterState {
         self.finish_sync();
     }
 
-    /// Writes the *sync marker*, which records that the preceding records were synced. After a
-    /// crash, damage before the marker is corruption, whereas damage after it may be a torn write.
-    /// [`LogStore::sync_data`] has already made the records durable but has not written the marker.
-    /// The marker is written after the callbacks, so that it adds no commit latency.
+    /// Writes the *sync proof*, which records that the preceding records were synced. After a
+    /// crash, damage to those records is corruption, whereas later damage may be a torn write.
+    /// [`LogStore::sync_data`] has already made the records durable but has not written the proof.
+    /// The proof is written after the callbacks, so that it adds no commit latency.
     fn finish_sync(&mut self) {
         if self.failure.get().is_none() {
             let result = self.store.sync();

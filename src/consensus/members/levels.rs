@@ -90,6 +90,13 @@ pub(super) fn initial(core: &MemberCore) -> FeatureLevel {
     others.copied().fold(FeatureLevel::supported(), FeatureLevel::min)
 }
 
+/// Returns the lowest level of this member and of the members that are connected to it.
+pub(super) fn lowest_connected(core: &MemberCore) -> FeatureLevel {
+    let (members, levels) = (core.members(), core.transport.levels());
+    let connected = members.iter().filter_map(|member| levels.get(&member.name).copied());
+    connected.fold(FeatureLevel::supported(), FeatureLevel::min)
+}
+
 /// On the leader: raises the ledger to the highest level of any member.
 ///
 /// # Errors

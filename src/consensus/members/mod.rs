@@ -63,6 +63,7 @@ use super::transport::wire::{MessageLane, PeerRequest, PeerResponse, SenderIdent
 use super::types::{MemberIdentity, RaftEntryId, check_members};
 use crate::base::suggestions::did_you_mean;
 use crate::base::{CollectTree, Error, Result, Status};
+use crate::ledger::{CLOCK_TOKENS, bootstrap_token};
 use crate::net::AdminCommand;
 
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -92,9 +93,9 @@ pub(super) fn propose_bootstrap(core: &Arc<MemberCore>) {
         tokens: core.options.tokens_required,
         level: levels::initial(core),
     };
+    let last_token = core.options.previous_last_token.max(token_from_clock(core));
     let core = core.clone();
     drop(spawn(async move {
-        let last_token = core.options.previous_last_token;
         let token_written = match last_token {
             0 => Ok(()),
             _ => core.write_roster_change(&RosterChange::PredecessorToken { last_token }).await,
@@ -110,6 +111,16 @@ pub(super) fn propose_bootstrap(core: &Arc<MemberCore>) {
         core.proposing_bootstrap.store(false, Relaxed);
         core.queue.wakeup.notify_one();
     }));
+}
+
+/// Returns the predecessor's token that makes a new cluster start at cluster time, or 0. Nobody may
+/// know that the cluster has had a predecessor.
+fn token_from_clock(core: &MemberCore) -> u64 {
+    // A member that is merely disconnected lowers the initial level, but must not lower the tokens.
+    if core.options.is_temporary || levels::lowest_connected(core) < CLOCK_TOKENS {
+        return 0;
+    }
+    bootstrap_token(clocks::cluster_time_ms(core))
 }
 
 /// On the leader: periodically records each member's replication progress in the roster, so that

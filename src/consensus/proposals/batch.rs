@@ -40,10 +40,21 @@ pub(crate) enum Forwarding {
     Dropped,
 }
 
+/// On whose authority an operation is proposed. The sender's name cannot tell, because a client may
+/// have the name of a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Authority {
+    /// A member's own operation, which needs no permission.
+    Member,
+    /// A client's operation. `checked_in` is the term whose leader has authorized it, if any has.
+    Client { checked_in: Option<u64> },
+}
+
 /// Who has sent an operation, and how.
 #[derive(Clone)]
 pub(crate) struct Submitter {
     pub client: ClientName,
+    pub authority: Authority,
     pub timeout: Duration,
     pub forwarding: Forwarding,
     pub reservation: Option<QuotaReservation>,
@@ -70,6 +81,7 @@ impl Proposal {
 /// What the queue knows about an operation.
 pub(super) struct Ticket {
     pub client: ClientName,
+    pub authority: Authority,
     /// The position in the order of arrival.
     pub number: u64,
     /// The encoded size of the request.
@@ -81,7 +93,7 @@ pub(super) struct Ticket {
     /// Whether an earlier proposal of the operation had an unknown outcome.
     pub maybe_applied: bool,
     /// Outlasts `done`, because an operation that has timed out in flight may still be applied.
-    pub _reservation: Option<QuotaReservation>,
+    pub reservation: Option<QuotaReservation>,
 }
 
 impl Ticket {
@@ -150,6 +162,11 @@ impl OperationBatch {
         self.tickets.first().map(|ticket| &ticket.client)
     }
 
+    /// Returns the authority of the first operation, which is that of a whole forwarded batch.
+    pub fn authority(&self) -> Option<Authority> {
+        self.tickets.first().map(|ticket| ticket.authority)
+    }
+
     pub(super) fn into_proposals(self) -> impl Iterator<Item = Proposal> {
         let pairs = self.requests.into_iter().zip(self.tickets);
         pairs.map(|(request, ticket)| Proposal { request, ticket })
@@ -170,16 +187,20 @@ impl OperationBatch {
 
     /// Fails and removes the operations for which `rejection_for` returns an error.
     pub fn reject(&mut self, rejection_for: impl Fn(&Request) -> Option<Error>) {
+        self.retain(|request, _| rejection_for(request).map_or(Ok(()), Err));
+    }
+
+    /// Fails and removes the operations that `check` rejects. A tick always stays.
+    pub(super) fn retain(&mut self, check: impl Fn(&mut Request, &mut Ticket) -> Result<()>) {
         let mut tickets = std::mem::take(&mut self.tickets).into_iter();
-        self.requests.retain(|request| match (rejection_for(request), tickets.next()) {
-            (Some(error), Some(ticket)) => {
+        self.requests.retain_mut(|request| {
+            let Some(mut ticket) = tickets.next() else { return true };
+            if let Err(error) = check(request, &mut ticket) {
                 ticket.complete(request, Err(error));
-                false
+                return false;
             }
-            (_, ticket) => {
-                self.tickets.extend(ticket);
-                true
-            }
+            self.tickets.push(ticket);
+            true
         });
     }
 

@@ -1,5 +1,6 @@
 //! The path of an operation into the log: queueing, forwarding, timestamps and acknowledgement.
 
+pub(super) mod authorization;
 mod backlogs;
 pub(super) mod batch;
 pub(super) mod commit_demand;

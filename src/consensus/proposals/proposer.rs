@@ -16,7 +16,8 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
-use super::batch::OperationBatch;
+use super::authorization;
+use super::batch::{Authority, OperationBatch};
 use super::queue::ProposalQueue;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
@@ -27,7 +28,7 @@ use crate::consensus::members::clocks;
 use crate::consensus::members::levels;
 use crate::consensus::runtime::{now, spawn};
 use crate::consensus::steps::SLICE;
-use crate::consensus::transport::wire::{MessageLane, PeerRequest, PeerResponse};
+use crate::consensus::transport::wire::{FOR_A_CLIENT, MessageLane, PeerRequest, PeerResponse};
 use crate::consensus::types::{ProposalResponder, TypeConfig};
 use crate::ledger::{LogEntry, Op, Request};
 
@@ -99,6 +100,7 @@ fn tick() -> Request {
 pub(crate) async fn run(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
+    let mut progress = raft.metrics();
     let mut stopped = core.stopped();
     let mut clock = ClockCatchUp::Replaying;
     let mut renewals = RenewalBatcher::default();
@@ -110,6 +112,7 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
         let (role, backoff_end) = (core.role(), core.queue.backoff_end());
         let hold_end = core.queue.hold_end();
         let mut wake = next_deadline.unwrap_or_else(|| now() + Duration::from_secs(3600));
+        let mut is_new_leader = false;
         match role {
             RaftRole::Leader { .. } if !core.is_bootstrapped() => {
                 crate::consensus::members::propose_bootstrap(&core)
@@ -126,6 +129,8 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
                     None => wake = wake.min(now() + REPLAY_POLL_INTERVAL),
                 }
             }
+            // The entries of earlier terms may change the ACL; see `authorization`.
+            RaftRole::Leader { term } if !core.has_applied_term(term) => is_new_leader = true,
             // Not even a tick may overtake a held release, because it could expire the grant.
             RaftRole::Leader { .. } if hold_end.is_some() => {
                 wake = hold_end.map_or(wake, |end| wake.min(end))
@@ -171,6 +176,7 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
             biased;
             () = core.queue.wakeup.notified() => {}
             _ = roles.changed() => {}
+            _ = progress.changed(), if is_new_leader => {}
             _ = stopped.changed() => {}
             () = tokio::time::sleep_until(wake) => {}
         }
@@ -183,14 +189,15 @@ fn start_forwarding(core: &Arc<MemberCore>, leader: u64, mut batch: OperationBat
     if has_foreground_op(&batch.requests) {
         core.commit_demand.record_use();
     }
+    let is_own = batch.authority() == Some(Authority::Member);
     let request = PeerRequest::Operations {
-        client: client.to_string(),
+        client: if is_own { core.me.name.clone() } else { client.to_string() },
         ops: batch.requests.clone(),
         early: batch.early(),
         timeout_ms: core.options.timeout.as_millis() as u64,
     };
     let batch_id = core.queue.track_in_flight(batch);
-    drop(spawn(forward(core.clone(), leader, batch_id, request)));
+    drop(spawn(forward(core.clone(), leader, batch_id, request, is_own)));
 }
 
 /// Dequeues the operations of the next entry.
@@ -294,6 +301,7 @@ fn until_tick(remaining_ms: u64, elapsed_ms: u64, heartbeat: Duration) -> Durati
 
 /// Proposes a batch as one entry.
 pub(crate) async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
+    authorization::reject_unauthorized(core, &mut batch, term);
     levels::reject_unsupported(core, &mut batch, || core.members());
     if batch.requests.is_empty() {
         return;
@@ -363,11 +371,17 @@ pub(crate) async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, t
     }
 }
 
-async fn forward(core: Arc<MemberCore>, leader: u64, batch_id: u64, request: PeerRequest) {
+async fn forward(
+    core: Arc<MemberCore>,
+    leader: u64,
+    batch_id: u64,
+    request: PeerRequest,
+    is_own: bool,
+) {
     let sent_at = now();
     let response = tokio::select! {
         biased;
-        response = send(&core, leader, &request) => response,
+        response = send(&core, leader, &request, is_own) => response,
         // A paused or partitioned leader never responds, so stop waiting once another leader is
         // elected.
         () = leader_replaced(&core, leader) => Err(unavailable("another leader has been elected")),
@@ -408,7 +422,7 @@ async fn leader_replaced(core: &MemberCore, leader: u64) {
             RaftRole::Follower { leader: current } if current != leader => return,
             _ => {}
         }
-        if roles.changed().await.is_err() {
+        if WatchReceiver::changed(&mut roles).await.is_err() {
             return;
         }
     }
@@ -420,9 +434,15 @@ pub(crate) fn has_foreground_op(ops: &[Request]) -> bool {
     ops.iter().any(|request| !matches!(request.op, Op::RenewSession | Op::Tick))
 }
 
-async fn send(core: &Arc<MemberCore>, leader: u64, request: &PeerRequest) -> Result<PeerResponse> {
+async fn send(
+    core: &Arc<MemberCore>,
+    leader: u64,
+    request: &PeerRequest,
+    is_own: bool,
+) -> Result<PeerResponse> {
     let Some(member) = core.member(leader) else { return Ok(PeerResponse::NotLeader(None)) };
-    core.send_request(&member, MessageLane::Client, request, &[], core.options.timeout).await
+    let records = if is_own { &[][..] } else { &FOR_A_CLIENT };
+    core.send_request(&member, MessageLane::Client, request, records, core.options.timeout).await
 }
 
 #[cfg(test)]

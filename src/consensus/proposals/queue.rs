@@ -19,7 +19,8 @@
 //! operations keep their order, except for the renewals.
 //!
 //! A client that has released a lock usually sends another operation soon. If nobody waits for the
-//! lock, the release is therefore *held* for a moment, so that both share an entry and its syncs.
+//! lock or watches it through the leader, the release is therefore *held* for a moment, so that
+//! both share an entry and its syncs.
 //!
 //! The leader answers a forwarded batch as a whole. A follower therefore forwards the operations of
 //! each client separately, and the renewals apart from the rest.
@@ -176,13 +177,14 @@ impl ProposalQueueState {
     ) -> Proposal {
         let ticket = Ticket {
             client: from.client.clone(),
+            authority: from.authority,
             number: self.submitted,
             bytes,
             deadline: now() + from.timeout,
             forwarding: from.forwarding,
             done: Some(done),
             maybe_applied: false,
-            _reservation: from.reservation.clone(),
+            reservation: from.reservation.clone(),
         };
         Proposal { request, ticket }
     }

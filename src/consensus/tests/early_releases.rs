@@ -10,7 +10,7 @@ use crate::base::{Key, Result, SessionId, Status, Token};
 use crate::consensus::members::admin;
 use crate::consensus::proposals::batch::Forwarding;
 use crate::consensus::proposals::early_releases::ReleaseOrigin;
-use crate::ledger::{Op, Outcome, Request};
+use crate::ledger::{KeyPattern, Op, Outcome, Request};
 use crate::net::AdminCommand;
 
 /// Submits a release that may be acknowledged early, and returns its result.
@@ -165,9 +165,14 @@ async fn release_is_held_only_while_nothing_waits_for_it() {
         Renewal,
         Read,
         Transfer,
+        Watch,
+        PrefixWatch,
+        OtherWatch,
     }
     use Case::*;
-    for case in [Nothing, Local, Waiter, UnappliedWaiter, Renewal, Read, Transfer] {
+    let watches = [Watch, PrefixWatch, OtherWatch];
+    let others = [Nothing, Local, Waiter, UnappliedWaiter, Renewal, Read, Transfer];
+    for case in others.into_iter().chain(watches) {
         let rig = ClusterRig::start(3, 13).await;
         let leader = rig.leader().await;
         let core = rig.core(leader);
@@ -182,6 +187,13 @@ async fn release_is_held_only_while_nothing_waits_for_it() {
                 queued.await.unwrap().unwrap();
             }
         }
+        let watch = |pattern| core.shared.watches.lock().unwrap().add(&pattern);
+        match case {
+            Watch => watch(KeyPattern::Key(key("k"))),
+            PrefixWatch => watch(KeyPattern::Prefix(Vec::new())),
+            OtherWatch => watch(KeyPattern::Key(key("other"))),
+            _ => {}
+        }
         let (before, start) = (log_end(&rig, leader), Instant::now());
         let origin = if case == Local { ReleaseOrigin::Local } else { ReleaseOrigin::Connection };
         let release = Request { session, seq: 0, op: Op::Release { key: key("k"), token } };
@@ -192,13 +204,14 @@ async fn release_is_held_only_while_nothing_waits_for_it() {
                 Renewal => drop(rig.execute(leader, other, Op::RenewSession).await),
                 Read => drop(rig.holder(leader, "k").await),
                 Transfer => drop(admin(core.clone(), AdminCommand::TransferLeader(None)).await),
-                Nothing | Local | Waiter | UnappliedWaiter => {}
+                _ => {}
             }
         };
         let observe = async {
             run_ready_tasks().await;
             assert_eq!(start.elapsed(), Duration::ZERO);
-            assert_eq!(log_end(&rig, leader) == before, case == Nothing, "{case:?}");
+            let is_held = matches!(case, Nothing | OtherWatch);
+            assert_eq!(log_end(&rig, leader) == before, is_held, "{case:?}");
             tokio::time::sleep(Duration::from_millis(2)).await;
             assert!(log_end(&rig, leader) > before, "{case:?}");
         };

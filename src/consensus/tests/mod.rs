@@ -4,6 +4,7 @@
 
 mod addresses;
 mod admission;
+mod authorization;
 mod basics;
 mod changes;
 mod commit_demand;

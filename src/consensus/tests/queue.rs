@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, advance};
 
 use crate::base::{Result, SessionId, Status};
-use crate::consensus::proposals::batch::{Forwarding, OperationBatch, Submitter};
+use crate::consensus::proposals::batch::{Authority, Forwarding, OperationBatch, Submitter};
 use crate::consensus::proposals::queue::{ProposalQueue, QueueBounds};
 use crate::ledger::{Op, Outcome, Request};
 
@@ -21,7 +21,13 @@ fn estimate(request: &Request) -> Duration {
 }
 
 fn from(client: &str, timeout: Duration) -> Submitter {
-    Submitter { client: client.into(), timeout, forwarding: Forwarding::Plain, reservation: None }
+    Submitter {
+        client: client.into(),
+        authority: Authority::Member,
+        timeout,
+        forwarding: Forwarding::Plain,
+        reservation: None,
+    }
 }
 
 fn request(seq: u64, op: Op) -> Request {

@@ -24,7 +24,7 @@ use crate::base::{
 };
 use crate::consensus::log::disk_space::DiskSpace;
 use crate::consensus::log::testing::memory::MemoryLog;
-use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec, WatchStart};
+use crate::ledger::{Event, KeyPattern, Ledger, Op, Outcome, Params, Request, Spec, WatchStart};
 use crate::net::AdminCommand;
 use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, LogStore, RedbState, SnapshotHead, StateStore, Wal};
@@ -315,6 +315,9 @@ impl ConsensusObserver for RecordedEvents {
     fn events(&self, events: &mut Vec<Event>) {
         self.events.lock().unwrap().append(events);
     }
+    fn authorize(&self, client: &str, ledger: &Ledger, proposal: Request) -> Result<Request> {
+        ledger.acl().authorize_proposal(ledger, Some(client), proposal)
+    }
     fn needs_commits(&self) -> bool {
         !self.is_idle.load(SeqCst)
     }
@@ -464,6 +467,7 @@ impl ClusterRig {
             join_token: None,
             tokens_required: self.tokens_required,
             previous_last_token: 0,
+            is_temporary: false,
             params: Params::default(),
             timing: self.timing,
             timeout: self.timeout,

@@ -113,6 +113,8 @@ pub struct LocalIdentity {
     pub instance_id: u128,
     /// Cluster incarnation, which distinguishes clusters of the same name; 0 while unknown.
     pub incarnation: u128,
+    /// Whether the node has an `acl_file`.
+    pub has_acl_file: bool,
 }
 
 /// This node's listen and advertise addresses.
@@ -160,6 +162,7 @@ impl PeerNetwork {
             class: ConnectionClass::Control,
             to: None,
             address: String::new(),
+            has_acl_file: crate::base::codec::AppendedFlag(identity.has_acl_file),
         };
         let settings = net::NetSettings {
             backoff_max: Duration::from_millis(200),

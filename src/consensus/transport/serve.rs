@@ -24,7 +24,8 @@ use crate::consensus::log::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, S
 use crate::consensus::members;
 use crate::consensus::members::roster::NodeRejection;
 use crate::consensus::members::{admission, discovery, health, levels};
-use crate::consensus::proposals::batch::{Forwarding, Submitter};
+use crate::consensus::proposals::authorization;
+use crate::consensus::proposals::batch::{Authority, Forwarding, Submitter};
 use crate::consensus::proposals::early_releases::ReleaseOrigin;
 use crate::consensus::proposals::proposer::has_foreground_op;
 use crate::consensus::types::{RaftEntryId, Vote};
@@ -262,13 +263,20 @@ async fn handle_request(
                 core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));
             }
             let timeout = Duration::from_millis(timeout_ms).min(core.options.timeout);
+            // A member of a release before 0.4 marks its clients only by their names.
+            let authority = if records == wire::FOR_A_CLIENT || client != sender.name {
+                Authority::Client { checked_in: core.established_term() }
+            } else {
+                Authority::Member
+            };
             let from = Submitter {
                 client: client.into(),
+                authority,
                 timeout,
                 forwarding: Forwarding::Dropped,
                 reservation: None,
             };
-            operations(core, sender, &from, ops, &early).await?
+            operations(core, &from, ops, &early).await?
         }
         PeerRequest::HasSpace => {
             let snapshot_bytes = core.shared.snapshot_bytes.load(Relaxed);
@@ -335,7 +343,6 @@ fn not_leader(core: &MemberCore) -> PeerResponse {
 
 async fn operations(
     core: &Arc<MemberCore>,
-    sender: &SenderIdentity,
     from: &Submitter,
     ops: Vec<Request>,
     early: &[bool],
@@ -345,17 +352,13 @@ async fn operations(
     if !matches!(core.role(), RaftRole::Leader { .. }) {
         return Ok(not_leader(core));
     }
-    // The sender's ledger may be stale. Its own operations need no permission or quota.
-    let admit = core.client_admission.get().filter(|_| *from.client != *sender.name);
     let waiting: Vec<_> = ops
         .into_iter()
         .enumerate()
         .map(|(i, request)| {
             let (tx, rx) = oneshot::channel();
-            let admitted =
-                admit.map(|admit| admit(&from.client, &core.shared.live().state.ledger, &request));
-            let from = &match admitted.transpose() {
-                Ok(reservation) => Submitter { reservation, ..from.clone() },
+            let (from, request) = match authorization::admit_forwarded(core, from, request) {
+                Ok(admitted) => admitted,
                 Err(error) => {
                     drop(tx.send(Err(error)));
                     return rx;
@@ -363,9 +366,9 @@ async fn operations(
             };
             let callback = Box::new(move |result| drop(tx.send(result)));
             if early.get(i).copied().unwrap_or(false) {
-                core.submit_early(from, ReleaseOrigin::Connection, request, callback);
+                core.submit_early(&from, ReleaseOrigin::Connection, request, callback);
             } else {
-                core.queue.submit(from, request, callback);
+                core.queue.submit(&from, request, callback);
             }
             rx
         })

@@ -18,6 +18,10 @@ use crate::net::AdminCommand;
 /// Maximum size of a message without its trailing records, in bytes.
 const HEADER_CAP: usize = 16 << 20;
 
+/// The records that follow the [`PeerRequest::Operations`] of a client. They tell it from a member
+/// of the same name. Releases before 0.4 ignore them, but could not have decoded another field.
+pub(crate) static FOR_A_CLIENT: [Bytes; 1] = [Bytes::new()];
+
 /// Traffic class of a message. Each lane has its own connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum MessageLane {
@@ -96,7 +100,7 @@ pub(crate) enum PeerRequest {
         ballot: StoredVote,
     },
     Operations {
-        /// The client whose turn the operations take.
+        /// The client or member whose turn the operations take. See also [`FOR_A_CLIENT`].
         client: String,
         ops: Vec<Request>,
         /// For each operation, whether the leader may acknowledge it before it is durable. This

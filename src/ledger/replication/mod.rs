@@ -102,7 +102,8 @@ pub const SHARDS_MAX: u32 = 1 << 20;
 /// Maximum number of groups.
 pub const GROUPS_MAX: usize = 16_384;
 /// Maximum number of tokens that the first group skips. A group remembers 32 epochs, so it mistakes
-/// another cluster's epoch for one of them once in a million.
+/// another cluster's epoch for one of them once in a million. Where tokens follow the clock, only
+/// an election in the same millisecond can yield the same epoch.
 pub const TOKEN_JUMP_MAX: u64 = 32_000_000;
 /// Maximum number of registered nodes.
 pub const NODES_MAX: usize = 4_096;

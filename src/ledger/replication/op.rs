@@ -254,8 +254,8 @@ pub enum ReplicationCommand {
         /// The definition.
         #[n(0)]
         spec: GroupSpec,
-        /// A random number, at most [`super::TOKEN_JUMP_MAX`]. A cluster's first group skips that
-        /// many tokens, so that another cluster is unlikely to issue the same epochs.
+        /// A random number, at most [`super::TOKEN_JUMP_MAX`]. A cluster's first group skips up
+        /// to that many tokens, so that another cluster is unlikely to issue the same epochs.
         #[n(1)]
         token_jump: u64,
     },

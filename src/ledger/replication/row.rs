@@ -17,7 +17,8 @@ pub struct TableSettings {
     #[n(2)]
     pub groups_created: u32,
     /// Set by a forced recovery, and cleared when an operator confirms the table. While it is set,
-    /// no group has a primary, and nothing is migrated or deleted.
+    /// no group has a primary, nothing is migrated or deleted, and no catalog host drops changes
+    /// that the recovery has lost.
     #[n(3)]
     pub frozen: bool,
     /// The ledger's feature level, so that a copy of the table predicts with the rules that apply.

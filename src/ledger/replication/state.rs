@@ -190,6 +190,20 @@ impl TableChange<'_> {
         }
     }
 
+    /// Skips a random `distance` beyond the token `from`; see `CommonState::jump_tokens`.
+    pub(super) fn jump_tokens(&mut self, from: Token, distance: u64) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.common.jump_tokens(from, distance, self.now.as_millis());
+        }
+    }
+
+    /// See `CommonState::catch_up_tokens`.
+    pub(super) fn catch_up_tokens(&mut self) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.common.catch_up_tokens(self.now.as_millis());
+        }
+    }
+
     /// Allocates the ID of a migration.
     pub(super) fn next_migration_id(&mut self) -> u64 {
         match &mut self.ledger {

@@ -50,7 +50,7 @@ kinds! {
     OrchOp: Define Remove Join Leave Claim Skip Trigger Assign Renew FinishTask Checkpoint Finish
         Cancel Pause Unpause Budget Time Reset RequestTargets ListTargets FailListing;
     AclOp: Set SetDefault;
-    ClaimOp: Claim;
+    ClaimOp: Claim Finish;
     GateOp: Campaign SetRecord Deregister;
     CatalogOp: Open Report Close Commit;
     CatalogStep: Create Alter Drop Schedule;

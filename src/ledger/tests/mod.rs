@@ -3,3 +3,4 @@
 mod bounds;
 pub(crate) mod kinds;
 pub(crate) mod scenes;
+mod token_clock;

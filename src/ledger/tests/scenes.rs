@@ -12,7 +12,10 @@ use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::tests::scenes::{
     forbidden_primaries, group_commands, unsettled_groups,
 };
-use crate::ledger::schedules::{Claim, OrchOp, RunScope, Schedule, WindowStatus, WorkerSpec};
+use crate::ledger::schedules::{
+    AttemptOutcome, Claim, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, RunReport, RunScope,
+    Schedule, SkipReason, TaskReport, WindowStatus, WorkerSpec,
+};
 use crate::ledger::testing::bounds_probe::{SESSION, create_step, schedule, trigger};
 use crate::ledger::testing::samples::{ScaledLedger, operations};
 use crate::ledger::*;
@@ -35,8 +38,10 @@ pub(crate) const OTHERS: &[Scene] = &[
     ("every-operation", every_operation),
     ("every-row", every_row),
     ("early-tick", early_tick),
+    ("run-records", run_records),
     ("group-commands", group_commands),
     ("bounded-commands", bounded_commands),
+    ("new-leaders", new_leaders),
 ];
 
 const ACL: &str = "ops * admin\napp * schedule";
@@ -46,6 +51,7 @@ const FOREVER: WaitLimit = Some(u64::MAX);
 
 struct Stage {
     ledger: Ledger,
+    term: u64,
     ticks_ms: u64,
     unix_ms: u64,
     /// The source of secrets and request IDs.
@@ -55,7 +61,8 @@ struct Stage {
 impl Stage {
     fn new() -> Stage {
         let ledger = Ledger::new(Params::default());
-        let mut stage = Stage { ledger, ticks_ms: 0, unix_ms: 1_800_000_000_000, last_number: 0 };
+        let mut stage =
+            Stage { ledger, term: 1, ticks_ms: 0, unix_ms: 1_800_000_000_000, last_number: 0 };
         // The first entry only anchors the clock, and no deadline is due at the time 0.
         (0..2).for_each(|_| stage.advance(1_000));
         stage
@@ -73,8 +80,8 @@ impl Stage {
     }
 
     fn requests(&mut self, ops: Vec<Request>) -> Vec<Outcome> {
-        let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
-        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
+        let at = LogId { term: self.term, index: self.ledger.applied().index + 1 };
+        let stamp = Stamp { term: self.term, instance_id: 1, ticks_ms: self.ticks_ms };
         let (entry, mut outcomes) = (LogEntry { unix_ms: self.unix_ms, stamp, ops }, Vec::new());
         self.ledger.apply(at, &entry, None, &mut outcomes, &mut Vec::new());
         outcomes
@@ -268,6 +275,66 @@ fn early_tick() {
     stage.apply(worker, OrchOp::Time { now_ms: stage.unix_ms as i64 });
 }
 
+/// The reports of a run that fails, its delivery, a missed tick, and the result of a claim.
+fn run_records() {
+    let mut stage = Stage::new();
+    let worker = stage.open("app", 1, HOUR_MS)[0];
+    stage.apply_as_client(worker, stage.join());
+    let scope = serde_json::from_str(r#"{"each_node": {}}"#).unwrap();
+    let on_failure = schedule("s").tasks.pop();
+    let definition = Schedule { scope, on_failure, every_ms: 1_000, ..schedule("s") };
+    stage.apply_as_client(worker, stage.define(definition));
+    // The schedule of the deliveries is written first.
+    let revision = 2;
+    let from_ms = stage.unix_ms as i64;
+    stage.advance(1_000);
+    let (now_ms, window) = (stage.unix_ms as i64, WindowStatus::Open { until_ms: i64::MAX });
+    let (schedule, target, tick_ms) = ("s".to_owned(), "app".to_owned(), now_ms);
+    let claim = Claim { schedule, target, revision, from_ms, tick_ms, now_ms, window, worker };
+    let claimed = stage.apply(worker, OrchOp::Claim(Box::new(claim)));
+    let Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Claimed {
+        run, token, ..
+    })) = claimed
+    else {
+        panic!("{claimed:?}")
+    };
+    let report = |number, ended_ms, error: Option<&str>| {
+        let (error, note) = (error.map(str::to_owned), Some("12 MB".to_owned()));
+        let task = TaskReport { started_ms: now_ms, ended_ms, tries: 1, error, note };
+        Some(RunReport { number, tasks: vec![(0, task)] })
+    };
+    let running = report(1, None, None);
+    let renew = OrchOp::Renew { run, token, progress: 1, has_started: true, report: running };
+    stage.apply_as_client(worker, renew);
+    let (end, message) = (AttemptOutcome::Failed, "full".to_owned());
+    let report = report(2, Some(now_ms), Some("full"));
+    stage.apply_as_client(worker, OrchOp::Finish { run, token, end, message, now_ms, report });
+
+    stage.apply(worker, OrchOp::Leave);
+    stage.advance(1_000);
+    let skip = OrchOp::Skip {
+        schedule: "s".into(),
+        target: "app".into(),
+        revision,
+        from_ms: tick_ms,
+        upto_ms: tick_ms + 1_000,
+        count: 1,
+        reason: SkipReason::Deadline,
+        now_ms: tick_ms + 1_000,
+        early_count: None,
+    };
+    stage.apply(worker, skip);
+    let query = OrchQuery::Run(run + 1);
+    assert!(matches!(stage.ledger.read(query), Ok(OrchQueryResult::ActiveRun(_))), "no delivery");
+
+    let claimed = stage.apply(worker, ClaimOp::Claim { job: key("job"), tick_ms: 1, nonce: 1 });
+    let Outcome::Component(ComponentOutcome::Claims(ClaimOutcome::Claimed { token })) = claimed
+    else {
+        panic!("{claimed:?}")
+    };
+    stage.apply(worker, ClaimOp::Finish { job: key("job"), token, exit_status: 3, duration_ms: 9 });
+}
+
 fn catalog_rows(stage: &mut Stage, app: SessionId) {
     let without_hosts = stage.commit(vec![create_step("k0", "first", 0)]);
     stage.apply_as_client(app, without_hosts);
@@ -412,4 +479,17 @@ fn outdated_schedules() {
     stage.entry((0..120).map(|_| (NO_SESSION, trigger("queued", "", "", None).into())));
     stage.apply(NO_SESSION, OrchOp::Remove { schedule: "queued".into(), expected: None });
     stage.finish_backlog();
+}
+
+/// Each leader has another clock: a right one, one that is behind, two implausible ones, and a
+/// right one again.
+fn new_leaders() {
+    let mut stage = Stage::new();
+    let (session, start_ms) = (stage.open("a", 1, HOUR_MS)[0], stage.unix_ms);
+    for unix_ms in [start_ms, start_ms - 1_000, 1_000, 10 * start_ms, start_ms + 1_000] {
+        (stage.term, stage.unix_ms) = (stage.term + 1, unix_ms);
+        for name in ["first", "second"] {
+            stage.hold(session, &format!("{name}/{}", stage.term), &Spec::default());
+        }
+    }
 }

@@ -120,15 +120,18 @@ def test_responses_larger_than_a_frame_arrive_complete(tmp_path):
     async def fill(address):
         async with tenure.aio.connect(address, **settings) as client:
             await client.wait_ready(timeout=LIMIT)
-            # Of the exclusive waits of one session, only the first would be in the queue.
-            options = {"mode": "semaphore", "limit": 1, "ttl": 600, "metadata": b"w" * 100}
-            busy = [client.acquire("busy", **options) for _ in range(waits + 1)]
+            # A session has at most 64 shared waits in the queue, and only one exclusive wait.
+            sessions = [await client.session(f"s{n}", ttl=600) for n in range(waits // 60)]
+            holder = await client.acquire("busy", ttl=600)
+            options = {"mode": "shared", "ttl": 600, "metadata": b"w" * 100}
+            busy = [session.acquire("busy", **options) for session in sessions for _ in range(60)]
             queue = [asyncio.create_task(wait) for wait in busy]
             try:
                 grants = [client.acquire(name, ttl=600, metadata=text) for name in names]
                 grants = await asyncio.gather(*grants)
                 await asyncio.to_thread(read, address)
                 assert len(grants) == held
+                assert (await client.holder("busy")).token == holder.token
             finally:
                 for wait in queue:
                     wait.cancel()

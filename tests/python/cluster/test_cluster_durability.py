@@ -29,8 +29,7 @@ def test_grants_survive_a_full_restart_and_a_damaged_log_is_rejected(tmp_path: P
         for member in cluster:
             assert {key: member.holder(key)["token"] for key in tokens} == tokens
 
-        # Corruption differs from a torn write only if later syncs follow it, so make every member
-        # write these entries separately.
+        # The middle of the log must have been synced, so make every member write these entries.
         for i in range(10):
             tokens[f"later{i}"] = acquired(cluster[0], f"later{i}", ttl=LONG_TTL)
             cluster.converged()

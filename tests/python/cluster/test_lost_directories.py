@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 
 import pytest
 
@@ -58,7 +59,8 @@ def test_only_member_needs_a_higher_first_token_after_each_loss(tmp_path):
         stale, last = last, next_token(only_member(tmp_path))
         assert_refused_after_loss(tmp_path, first_token=stale)
     (tmp_path / ".data.tenure").unlink()
-    assert next_token(only_member(tmp_path)) == 1
+    before_us = time.time_ns() // 1_000_000 * 1_000
+    assert before_us < next_token(only_member(tmp_path)) < time.time_ns() // 1_000
 
 
 @pytest.mark.parametrize("marker", [None, b"", b"damaged"])

@@ -107,9 +107,10 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
 
 
 def test_new_cluster_starts_above_first_token(tmp_path):
-    with Cluster(tmp_path, 1, first_token=5_000) as cluster:
+    ahead_of_the_clock = 1 << 60
+    with Cluster(tmp_path, 1, first_token=ahead_of_the_clock) as cluster:
         token = acquired(cluster[0], "k")
-        assert token > 5_000 + TOKEN_GAP
+        assert token > ahead_of_the_clock + TOKEN_GAP
         cluster.kill(0)
         cluster.restart(0)
-        assert token < acquired(cluster[0], "other") < 5_000 + 2 * TOKEN_GAP
+        assert token < acquired(cluster[0], "other") < ahead_of_the_clock + 2 * TOKEN_GAP

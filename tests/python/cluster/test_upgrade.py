@@ -6,6 +6,7 @@ the first release, unless ``OLD=REVISION`` names another.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import subprocess
@@ -62,6 +63,16 @@ def feature_levels(cluster: Cluster) -> list[int | None]:
     return [member.status().get("level") for member in cluster]
 
 
+def elect(client: tenure.Node, name: str) -> None:
+    def has_moved() -> bool:
+        with contextlib.suppress(tenure.UnavailableError, tenure.OperationTimeout):
+            client.admin.transfer_leader(name)
+            return True
+        return False
+
+    wait_until(has_moved, f"{name} becomes the leader")
+
+
 def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
     with (
         MixedVersionCluster(tmp_path, session_ttl=scaled(60.0)) as cluster,
@@ -74,12 +85,15 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
             for i in range(len(cluster)):
                 cluster.replace(i, package)
                 workload.start_on(cluster[i])
-                done = {worker.name: worker.work_done() for worker in workload.workers}
-                wait_until(
-                    lambda done=done: all(w.work_done() > done[w.name] for w in workload.workers),
-                    f"each client makes progress after the restart of n{i}",
-                )
-                assert_held()
+                # In each mix of releases, every member wins an election and serves as the leader.
+                for leader in cluster:
+                    elect(client, leader.name)
+                    done = {worker: worker.work_done() for worker in workload.workers}
+                    wait_until(
+                        lambda done=done: all(w.work_done() > count for w, count in done.items()),
+                        f"each client makes progress under {leader.name}, after n{i}'s restart",
+                    )
+                    assert_held()
                 print(f"n{i} runs {Path(package).name}: {feature_levels(cluster)}")
         for process in [*workload.workers, *cluster]:
             process.work_stop()
@@ -164,4 +178,6 @@ def test_old_build_reads_what_the_new_one_stores_until_the_upgrade_is_finished(t
     results = [start(OLD), start(NEW), start(OLD), start(NEW, "finish")]
     assert [result.stderr for result in results] == [""] * 4
     assert "DataVersionError" in start(OLD).stderr
-    assert [int(result.stdout) for result in [*results, start(NEW)]] == [300, 600, 900, 1200, 1500]
+    tokens = [int(result.stdout) for result in [*results, start(NEW)]]
+    assert tokens[:3] == [300, 600, 900]
+    assert 1 << 50 < tokens[3] < tokens[4], "tokens follow the clock once the upgrade is finished"

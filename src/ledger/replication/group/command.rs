@@ -1,6 +1,6 @@
 //! The commands of `tenure group` and `tenure server`.
 
-use crate::base::{FeatureLevel, Token};
+use crate::base::FeatureLevel;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -79,7 +79,7 @@ impl TableChange<'_> {
         }
         *self.progress(id) = progress;
         if self.table().settings.groups_created == 0 {
-            self.skip_tokens(Token(self.last_token().0 + token_jump));
+            self.jump_tokens(self.last_token(), token_jump);
         }
         self.settings().groups_created += 1;
         self.set_phase(row, GroupPhase::Electing);

@@ -100,6 +100,12 @@ impl TableChange<'_> {
             phase != GroupPhase::Serving || matches!(group.phase, GroupPhase::Elected(_)),
             "only an elected replica becomes the primary"
         );
+        // Every token from here to the promotion may become an epoch of the winner. If the counter
+        // lagged, a new leader's jump would add days to that range, and with them the epochs of
+        // other clusters.
+        if matches!(phase, GroupPhase::Elected(_)) {
+            self.catch_up_tokens();
+        }
         let (now, last_token) = (self.now, self.last_token());
         let progress = self.progress(group.id);
         progress.first_report_at = None;
@@ -214,13 +220,15 @@ impl TableChange<'_> {
             let last_token = self.last_token();
             if group.last_promotion.is_none() && adopted > last_token {
                 // That cluster may still be issuing the next epochs, so repeat the random jump.
-                self.skip_tokens(Token(adopted.0 + last_token.0 % TOKEN_JUMP_MAX));
+                self.jump_tokens(adopted, last_token.0 % TOKEN_JUMP_MAX);
             } else {
                 self.skip_tokens(adopted);
             }
         }
         if group.last_promotion.is_none() {
             group.is_adopted = has_data;
+            // Other clusters may have issued the tokens between the counter and cluster time.
+            self.catch_up_tokens();
             let last_token = self.last_token();
             self.progress(id).epochs.start(adopted, last_token);
         }

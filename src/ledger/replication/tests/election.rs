@@ -579,6 +579,20 @@ fn foreign_log_stays_foreign_when_its_server_forgets_its_position() {
 }
 
 #[test]
+fn log_from_the_time_before_the_first_election_is_foreign() {
+    const BOOTED_MS: u64 = 1_800_000_000_000;
+    let mut c = TableFixture::new(2);
+    c.booted_ms = Some(BOOTED_MS);
+    c.ledger.skip_lost_tokens((BOOTED_MS - 3_600_000) * 1_000);
+    let config = GroupConfig::new().mode(Async).unclean_election(true);
+    c.bootstrap(1, &NODES[..2], GroupSpec { config, ..GroupSpec::default() });
+    assert!(c.at(0).epoch > BOOTED_MS * 1_000, "the election has raised the counter");
+    c.lose_primary();
+    c.report(1, "n2", At(LogPosition { epoch: BOOTED_MS * 1_000, offset: 9 }));
+    assert_eq!(c.blocker(), missing(&["n1"]));
+}
+
+#[test]
 fn epoch_of_an_unknown_position_counts_only_against_it() {
     for (shift, winner) in [(None, "n1"), (Some(0), "n1"), (Some(-1), "n2"), (Some(1_000), "n2")] {
         let mut c = serving(Async, 3);

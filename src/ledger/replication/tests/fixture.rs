@@ -25,6 +25,8 @@ pub(super) fn exit_lock(process: u64) -> ExitLock {
 pub(super) struct TableFixture {
     pub(super) ledger: Ledger,
     ticks_ms: u64,
+    /// The Unix time at which the leader's ticks began. `None` means that its clock is not set.
+    pub(super) booted_ms: Option<u64>,
     pub(super) sessions: BTreeMap<String, SessionId>,
     pub(super) watches: crate::ledger::WatchRegistry,
     /// Holder and token of each group's lock, tracked from grant events.
@@ -37,6 +39,7 @@ impl TableFixture {
         let mut cluster = TableFixture {
             ledger: Ledger::new(Params::default()),
             ticks_ms: 1_000,
+            booted_ms: None,
             sessions: BTreeMap::new(),
             watches: Default::default(),
             primaries: BTreeMap::new(),
@@ -50,7 +53,8 @@ impl TableFixture {
     pub(super) fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
         let at = LogId { term: 1, index: self.ledger.applied().index + 1 };
         let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: self.ticks_ms };
-        let entry = LogEntry { unix_ms: 0, stamp, ops: vec![Request { session, seq: 0, op }] };
+        let unix_ms = self.booted_ms.map_or(0, |booted_ms| booted_ms + self.ticks_ms);
+        let entry = LogEntry { unix_ms, stamp, ops: vec![Request { session, seq: 0, op }] };
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         self.ledger.apply(at, &entry, Some(&mut self.watches), &mut outcomes, &mut events);
         for event in events {
@@ -141,6 +145,7 @@ impl TableFixture {
             watches: Default::default(),
             ledger: restore.finish().unwrap(),
             ticks_ms: self.ticks_ms,
+            booted_ms: self.booted_ms,
             sessions,
             primaries,
         }
