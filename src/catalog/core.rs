@@ -8,6 +8,10 @@
 //! when the last lease on a superseded version is released. A cluster member reads batches from its
 //! own copy of the ledger, so it can apply and report a change without first fetching the change
 //! over the network.
+//!
+//! A ledger that was restored or rolled back can lack changes that the host has applied. A reset
+//! would make the host drop them, with their data, so the host *stops* instead: it applies nothing
+//! and grants no leases until an operator has decided. See [`StopReason`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -22,11 +26,12 @@ use crate::base::interrupt::{self, is_interrupted};
 use crate::base::sync::{Condvar, lock};
 use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
-use crate::engine::Engine;
+use crate::engine::{Engine, LedgerReader};
 use crate::ledger::catalog::{
     self, CatalogEffect, CatalogOp, CatalogOutcome, CatalogPosition, CatalogRecord, CatalogTable,
-    FamilyVersion, HOST_ERROR_MAX, OLD_VERSIONS_MAX,
+    FamilyVersion, HOST_ERROR_MAX, OLD_VERSIONS_MAX, ReloadVerdict,
 };
+use crate::ledger::queries::{LatestCatalogPosition, ReloadFrom};
 use crate::ledger::{ComponentOp, ComponentOutcome, KeyPattern, Op, Outcome, Request};
 use crate::node::convert::unexpected;
 use crate::node::delivery::{in_callback, run_callback};
@@ -39,6 +44,8 @@ use crate::node::wake::{Deadline, WakeSignal};
 const MAX_SLEEP: Duration = Duration::from_millis(250);
 /// Backoff after a ledger error.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// Time between two rounds of a stopped host. Nothing notifies it of a confirmation.
+const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before redelivering a batch that the host failed to apply.
 const REDELIVERY_BACKOFF_US: (u64, u64) = (100_000, 10_000_000);
 /// Fallback poll interval: the ledger is read this often even without a notification.
@@ -52,10 +59,45 @@ fn next_sequence() -> u64 {
     SEQUENCE.fetch_add(1, SeqCst) + 1
 }
 
+/// Why a host must not follow the ledger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StopReason {
+    /// See [`ReloadVerdict::Unconfirmed`].
+    Unconfirmed,
+    /// The ledger knows of no recovery that explains the host's position, so it has none to
+    /// confirm. Its data directories may have been rolled back. It can then reach the host's
+    /// version again by other changes, so a matching version does not end this stop.
+    Foreign,
+    /// The member's release cannot tell whether its recovery has lost any of the host's changes.
+    OldMember,
+}
+
+impl StopReason {
+    fn message(self) -> &'static str {
+        match self {
+            StopReason::Unconfirmed => {
+                "the cluster was restored or recovered, and may lack schema changes that this host \
+                 has applied; back up the host's data, and run `tenure group confirm` to let it \
+                 drop them"
+            }
+            StopReason::Foreign => {
+                "the catalog lacks schema changes that this host has applied; back up the host's \
+                 data, and restart it without its position to let it drop them"
+            }
+            StopReason::OldMember => {
+                "the cluster was restored or recovered, and its release cannot tell whether this \
+                 host has newer schema changes; upgrade the members, or back up the host's data \
+                 and restart it without its position"
+            }
+        }
+    }
+}
+
 /// The host's progress, on which callers can wait.
 #[derive(Clone, Debug, Default)]
 struct CatalogProgress {
     position: Option<CatalogPosition>,
+    stop_reason: Option<StopReason>,
     /// Notification counter, incremented whenever the catalog may have changed.
     generation: u64,
 }
@@ -158,6 +200,10 @@ impl CatalogCore {
         lock(&self.progress.progress).position
     }
 
+    fn stop_reason(&self) -> Option<StopReason> {
+        lock(&self.progress.progress).stop_reason
+    }
+
     /// Returns the notification counter.
     pub(super) fn generation(&self) -> u64 {
         lock(&self.progress.progress).generation
@@ -210,8 +256,9 @@ impl CatalogCore {
                 return Ok(lease);
             }
             if deadline.remaining().is_zero() {
-                let message =
-                    "cannot open a catalog lease: this host is still applying earlier changes";
+                let cause = self.stop_reason().map(StopReason::message);
+                let cause = cause.unwrap_or("this host is still applying earlier changes");
+                let message = format!("cannot open a catalog lease: {cause}");
                 return Err(Error::new(Status::Unavailable, message));
             }
             self.wait_for_change(generation, deadline.remaining().min(MAX_SLEEP));
@@ -344,7 +391,7 @@ impl CatalogFollower {
                 %error,
                 "cannot sync the catalog; retrying"
             );
-            RETRY_BACKOFF
+            if core.stop_reason().is_some() { STOPPED_INTERVAL } else { RETRY_BACKOFF }
         })
     }
 
@@ -354,14 +401,14 @@ impl CatalogFollower {
             return Ok(MAX_SLEEP);
         }
         if self.registered.is_none_or(|(registered_session, _)| registered_session != session) {
-            self.register(core, session).inspect_err(|error| {
-                if matches!(error.status(), Status::DataForeign | Status::Unsupported) {
-                    tracing::error!(
-                        host = core.session.name(),
-                        %error,
-                        "cannot register as a catalog host"
-                    );
-                }
+            self.register(core, session).inspect_err(|error| match error.status() {
+                Status::DataForeign => self.stop(core, StopReason::Foreign),
+                Status::Unsupported => tracing::error!(
+                    host = core.session.name(),
+                    %error,
+                    "cannot register as a catalog host"
+                ),
+                _ => {}
             })?;
         }
         self.enable_leases(core);
@@ -377,7 +424,9 @@ impl CatalogFollower {
         self.report(core)?;
         let until_us = self.redelivery_us.0.saturating_sub(core.now_us());
         let is_backing_off = self.pending.is_some();
-        Ok(if is_backing_off {
+        Ok(if core.stop_reason().is_some() {
+            STOPPED_INTERVAL
+        } else if is_backing_off {
             MAX_SLEEP.min(Duration::from_micros(until_us.max(1_000)))
         } else {
             MAX_SLEEP
@@ -399,7 +448,7 @@ impl CatalogFollower {
     /// Prepares the next batch for delivery. Returns false if there is none.
     fn prepare(&mut self, core: &CatalogCore) -> Result<bool> {
         if self.must_reset {
-            self.prepare_reset(core)?;
+            return self.prepare_reset(core);
         }
         if self.pending.is_some() {
             return Ok(true);
@@ -437,8 +486,51 @@ impl CatalogFollower {
         Ok(true)
     }
 
-    fn prepare_reset(&mut self, core: &CatalogCore) -> Result<()> {
+    /// Returns why the host must not be reset to the catalog at `latest`, if it must not.
+    fn objection(&self, core: &CatalogCore, latest: CatalogPosition) -> Result<Option<StopReason>> {
+        let Some(own) = self.position else { return Ok(None) };
+        if own.incarnation == latest.incarnation {
+            let was_ahead = core.stop_reason() == Some(StopReason::Foreign);
+            return Ok((was_ahead || own.version > latest.version).then_some(StopReason::Foreign));
+        }
+        match core.engine().read(ReloadFrom(own)) {
+            Ok(ReloadVerdict::Allowed) => Ok(None),
+            Ok(ReloadVerdict::Unconfirmed) => Ok(Some(StopReason::Unconfirmed)),
+            Ok(ReloadVerdict::Foreign) => Ok(Some(StopReason::Foreign)),
+            Err(error) if error.status() == Status::Unsupported => Ok(Some(StopReason::OldMember)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Stops the host until it may be reset.
+    fn stop(&mut self, core: &CatalogCore, reason: StopReason) {
+        self.must_reset = true;
+        if core.stop_reason() != Some(reason) {
+            let (host, cause) = (core.session.name(), reason.message());
+            tracing::error!(host, cause, "the catalog host has stopped");
+            reason.message().clone_into(&mut self.last_error);
+            self.publisher.publish_all(SessionId(0), &CatalogTable::default());
+            core.progress.update(|progress| progress.stop_reason = Some(reason));
+        }
+    }
+
+    /// Prepares a batch that replaces the host's schema. Returns false if the host must wait.
+    fn prepare_reset(&mut self, core: &CatalogCore) -> Result<bool> {
+        let latest = core.engine().read(LatestCatalogPosition)?;
+        if let Some(reason) = self.objection(core, latest)? {
+            self.stop(core, reason);
+            return Ok(false);
+        }
         let (table, position) = read_catalog(core.engine())?;
+        // The check holds only for its incarnation. After a recovery, there is none until the host
+        // has noticed the end of its session and has registered again.
+        if position.incarnation != latest.incarnation || position.incarnation == 0 {
+            return Ok(false);
+        }
+        if core.stop_reason().is_some() {
+            self.last_error.clear();
+            core.progress.update(|progress| progress.stop_reason = None);
+        }
         let effects = table.after(0).cloned().map(CatalogEffect::Create).collect();
         self.records.clear();
         (self.table, self.table_version) = (table, position.version);
@@ -447,7 +539,7 @@ impl CatalogFollower {
             batch: CatalogBatch { position, is_reset: true, effects },
             families: Vec::new(),
         });
-        Ok(())
+        Ok(true)
     }
 
     /// Delivers the pending batch to the host. Returns false if it must be redelivered later.
@@ -508,7 +600,7 @@ impl CatalogFollower {
     /// Starts granting leases under the current session once the host is ready.
     fn enable_leases(&mut self, core: &CatalogCore) {
         let Some((session, _)) = self.registered.filter(|_| self.is_ready()) else { return };
-        if self.publisher.session() != session {
+        if self.publisher.session() != session && !self.must_reset {
             self.publisher.publish_all(session, &self.table);
             core.wake_callers();
         }

@@ -197,8 +197,9 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Status::Unavailable`] if the host has not caught up within `request_timeout_ms`, or
-    /// without any wait if the call is made inside a callback; [`Status::Closed`]; the common
-    /// errors listed at `Node`.
+    /// without any wait if the call is made inside a callback. A host that is ahead of a restored
+    /// cluster does not catch up until an operator confirms. Also [`Status::Closed`], and the
+    /// common errors listed at `Node`.
     #[inline]
     pub fn lease(&self) -> Result<CatalogLease> {
         match self.0.core.leases.open() {

@@ -297,8 +297,8 @@ pub(super) fn rejection_error(
         }
         CatalogRejection::ForeignPosition => {
             let message = "cannot open the catalog: the host's position belongs to another \
-                 catalog, or the catalog was restored from an older backup; start the host \
-                 without data";
+                 catalog, or the catalog was restored from an older backup; back up the host's data, \
+                 and start it without its position";
             error(Status::DataForeign, message.to_owned())
         }
         CatalogRejection::NotOpen => {

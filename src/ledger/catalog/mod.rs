@@ -60,7 +60,7 @@ pub use object::{
 };
 pub use op::{
     CatalogBatches, CatalogChangeRow, CatalogObjects, CatalogOp, CatalogOutcome, CatalogQuery,
-    CatalogQueryResult, CatalogRejection, CatalogStep, ObjectEdit,
+    CatalogQueryResult, CatalogRejection, CatalogStep, ObjectEdit, ReloadVerdict,
 };
 #[cfg(test)]
 pub(super) use state::CatalogImage;

@@ -394,6 +394,24 @@ pub enum CatalogQuery {
     /// Names of the cluster members whose hosts validate proposed changes.
     #[n(7)]
     Checkers,
+    /// Whether a host whose position is from another incarnation may reload the catalog.
+    #[n(8)]
+    Reload(#[n(0)] CatalogPosition),
+}
+
+/// Whether a host may replace its schema by the catalog's, after a forced recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ReloadVerdict {
+    /// The catalog has every change that the host has applied, or an operator has accepted the
+    /// loss.
+    #[n(0)]
+    Allowed,
+    /// The host may have changes that the recovery has lost, and no operator has confirmed it yet.
+    #[n(1)]
+    Unconfirmed,
+    /// The position is not from a previous incarnation of this catalog.
+    #[n(2)]
+    Foreign,
 }
 
 /// A page of consecutive batches.
@@ -475,4 +493,7 @@ pub enum CatalogQueryResult {
     /// The current position. Its incarnation is 0 until the first registration or batch.
     #[n(6)]
     Position(#[n(0)] CatalogPosition),
+    /// Whether the host may reload the catalog.
+    #[n(7)]
+    Reload(#[n(0)] ReloadVerdict),
 }

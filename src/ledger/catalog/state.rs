@@ -1,7 +1,8 @@
 //! [`CatalogState`]: the catalog's state machine, a component of the ledger.
 //!
 //! The *incarnation* is a random ID of the catalog. A forced recovery replaces it, which tells
-//! hosts that they must reload their cached schema.
+//! hosts that they must reload their cached schema. A host that would lose changes by that waits
+//! for an operator; see [`ReloadVerdict`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,12 +22,12 @@ use super::host::CatalogHost;
 use super::object::{CatalogObject, CatalogPosition, CatalogRecord};
 use super::op::{
     CatalogBatches, CatalogChangeRow, CatalogObjects, CatalogOp, CatalogOutcome, CatalogQuery,
-    CatalogQueryResult, CatalogRejection, CatalogStep,
+    CatalogQueryResult, CatalogRejection, CatalogStep, ReloadVerdict,
 };
 use super::table::CatalogTable;
 use super::{CATALOG_MAX, CATALOG_WATCH_KEY, EFFECTS_MAX, HOST_KINDS_MAX, HOSTS_MAX, bounds};
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{CollectTree, Result, SessionId};
+use crate::base::{CollectTree, FeatureLevel, Result, SessionId};
 
 /// Target size of a response page, in bytes. A single item may be larger, but still fits within a
 /// client's message size limit.
@@ -191,6 +192,21 @@ impl CatalogState {
         }
         let is_former = self.head.ancestors.contains(&position.incarnation);
         if is_former { Ok(true) } else { Err(CatalogRejection::ForeignPosition) }
+    }
+
+    fn reload_verdict(&self, position: CatalogPosition, cx: &QueryContext<'_>) -> ReloadVerdict {
+        if !self.head.ancestors.contains(&position.incarnation) {
+            return ReloadVerdict::Foreign;
+        }
+        // A recovery skips the versions that it may have lost, and keeps the deduplication window.
+        // So a version in that window has survived. Without this evidence, the host has to wait.
+        let has_survived = position.version == 0
+            || self.committed.iter().any(|(_, version)| *version == position.version);
+        if has_survived || !cx.awaits_confirmation {
+            ReloadVerdict::Allowed
+        } else {
+            ReloadVerdict::Unconfirmed
+        }
     }
 
     fn open(
@@ -494,6 +510,19 @@ impl Component for CatalogState {
         bounds::check(op)
     }
 
+    fn feature_level(op: &CatalogOp) -> FeatureLevel {
+        let CatalogOp::Commit { steps, .. } = op else { return FeatureLevel::FIRST };
+        let level = |step: &CatalogStep| match step {
+            CatalogStep::Schedule { op, .. } => OrchestratorState::feature_level(op),
+            _ => FeatureLevel::FIRST,
+        };
+        steps.iter().map(level).max().unwrap_or_default()
+    }
+
+    fn query_level(query: &CatalogQuery) -> FeatureLevel {
+        if matches!(query, CatalogQuery::Reload(_)) { FeatureLevel(4) } else { FeatureLevel::FIRST }
+    }
+
     fn is_idempotent(_: &CatalogOp) -> bool {
         true
     }
@@ -589,6 +618,9 @@ impl Component for CatalogState {
             CatalogQuery::Position => {
                 let CatalogHead { incarnation, version, .. } = self.head;
                 CatalogQueryResult::Position(CatalogPosition { incarnation, version })
+            }
+            CatalogQuery::Reload(position) => {
+                CatalogQueryResult::Reload(self.reload_verdict(*position, cx))
             }
         }
     }

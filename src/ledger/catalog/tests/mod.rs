@@ -10,6 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::SessionId;
+use crate::ledger::queries::ReloadFrom;
 use crate::ledger::schedules::{RunScope, Schedule, Task};
 use crate::ledger::{
     ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore,
@@ -489,6 +490,31 @@ fn host_resumes_from_its_position_or_reloads() {
     c.report("h", version, &[]);
     assert_eq!(c.commit(&[alter("collection", "a", b"2")]), Ok(version + 1));
     assert!(c.object("collection", "a").unwrap().0 > 3, "object versions increase too");
+}
+
+#[test]
+fn only_a_host_that_is_ahead_of_a_recovery_waits_for_its_confirmation() {
+    use ReloadVerdict::{Allowed, Foreign, Unconfirmed};
+    let recoveries: [fn(&mut Ledger); 2] =
+        [|ledger| ledger.recover(0, 1, 0), |ledger| ledger.recover_snapshot(0, 1 << 40, 1 << 41)];
+    for recover in recoveries {
+        let mut c = CatalogLedger::new();
+        c.commit(&[create("collection", "a", b"")]).unwrap();
+        c.commit(&[drop_step("collection", "a")]).unwrap();
+        let verdicts = |c: &CatalogLedger| {
+            [(7, 0), (7, 1), (7, 2), (7, 3), (99, 1)].map(|(incarnation, version)| {
+                c.ledger.read(ReloadFrom(CatalogPosition { incarnation, version })).unwrap()
+            })
+        };
+        // Neither later changes nor another recovery count as a confirmation.
+        for name in ["b", "c"] {
+            recover(&mut c.ledger);
+            assert_eq!(verdicts(&c), [Allowed, Allowed, Allowed, Unconfirmed, Foreign]);
+            c.commit(&[create("collection", name, b"")]).unwrap();
+            c.restore();
+            assert_eq!(verdicts(&c), [Allowed, Allowed, Allowed, Unconfirmed, Foreign]);
+        }
+    }
 }
 
 #[test]
