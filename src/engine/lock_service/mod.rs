@@ -23,9 +23,11 @@
 //! - A grant whose requester has cancelled or timed out is released. There is one exception. If the
 //!   service has no fencing tokens and this process has acquired the key again, the adapter skips
 //!   the release, because the release could free the newer grant.
+//! - A release that fails is repeated if the service has fencing tokens (see `releases`).
 
 mod grant;
 pub mod plug;
+mod releases;
 mod service_locks;
 mod state_machine;
 mod thread_pools;
@@ -34,6 +36,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
+use self::releases::Release;
 use self::service_locks::{
     DeferredEffects, LockServiceCall, LockServiceResult, ServiceLocks, ServiceOperation,
     ServiceSettings,
@@ -146,10 +149,8 @@ impl LockServiceEngineCore {
                 call.operation = ServiceOperation::TryAcquire { ttl };
                 CallKind::Calls
             }
-            ServiceOperation::Renew { .. } => CallKind::Renewals,
-            ServiceOperation::TryAcquire { .. } | ServiceOperation::Release { .. } => {
-                CallKind::Calls
-            }
+            ServiceOperation::Renew { .. } | ServiceOperation::Trim { .. } => CallKind::Renewals,
+            ServiceOperation::TryAcquire { .. } | ServiceOperation::Release(_) => CallKind::Calls,
         };
         let (this, id, operation) = (self.clone(), call.id, call.operation);
         if let Err(error) = self.pools.submit(kind, Box::new(move || this.execute_call(&call))) {
@@ -158,9 +159,9 @@ impl LockServiceEngineCore {
                 ServiceOperation::TryAcquire { .. } | ServiceOperation::Acquire { .. } => {
                     LockServiceResult::Attempt(Err(error))
                 }
-                ServiceOperation::Release { .. } | ServiceOperation::Renew { .. } => {
-                    LockServiceResult::Done(Err(error))
-                }
+                ServiceOperation::Release(_)
+                | ServiceOperation::Renew { .. }
+                | ServiceOperation::Trim { .. } => LockServiceResult::Done(Err(error)),
             };
             // `step` fails only after a panic has poisoned the adapter.
             let _ =
@@ -184,8 +185,11 @@ impl LockServiceEngineCore {
             ServiceOperation::Acquire { ttl, wait } => {
                 LockServiceResult::Attempt(catch_panic(|| service.acquire(key, ttl, wait)))
             }
-            ServiceOperation::Release { token } => {
-                LockServiceResult::Done(catch_panic(|| service.release(key, token, call.timeout)))
+            ServiceOperation::Release(release) => {
+                LockServiceResult::Done(self.release(&call.key, release))
+            }
+            ServiceOperation::Trim { token, ttl } => {
+                LockServiceResult::Done(catch_panic(|| service.trim(key, token, ttl, call.timeout)))
             }
             ServiceOperation::Renew { token, ttl } => LockServiceResult::Done(catch_panic(|| {
                 service.renew(key, token, ttl, call.timeout)
@@ -200,12 +204,36 @@ impl LockServiceEngineCore {
         });
         if let (Some(token), Ok(false)) = (orphan, known) {
             // The engine closed while the call was in flight, so the grant has no owner.
-            let released = catch_panic(|| service.release(key, token, self.timeout));
-            tracing::debug!(
-                key = %call.key,
-                ?released,
-                "tried to release a grant that arrived after the engine closed"
-            );
+            self.release_at_close(&call.key, Release::of(token));
+        }
+    }
+
+    fn release(&self, key: &Key, release: Release) -> Result<bool> {
+        catch_panic(|| match release.was_refused {
+            true => self.service.release_refused(key.as_bytes(), release.token, self.timeout),
+            false => self.service.release(key.as_bytes(), release.token, self.timeout),
+        })
+    }
+
+    fn release_at_close(&self, key: &Key, release: Release) {
+        let released = self.release(key, release);
+        tracing::debug!(%key, ?released, "tried to release a grant after the engine closed");
+    }
+
+    fn submit(
+        self: &Arc<LockServiceEngineCore>,
+        request: &Request,
+        is_trim: bool,
+        done: Completion,
+    ) {
+        let mut slot = Some(done);
+        let submitted = self.step(|locks, now, effects| {
+            if let Some(done) = slot.take() {
+                locks.submit(request, is_trim, done, now, effects);
+            }
+        });
+        if let (Err(error), Some(done)) = (submitted, slot) {
+            done(Err(error));
         }
     }
 }
@@ -363,16 +391,11 @@ impl Backend for LockServiceEngine {
     }
 
     fn submit(&self, request: &Request, done: Completion) {
-        let slot = Mutex::new(Some(done));
-        let taken = || slot.lock().ok().and_then(|mut s| s.take());
-        let submitted = self.core.step(|locks, now, effects| {
-            if let Some(done) = taken() {
-                locks.submit(request, done, now, effects);
-            }
-        });
-        if let (Err(error), Some(done)) = (submitted, taken()) {
-            done(Err(error));
-        }
+        self.core.submit(request, false, done);
+    }
+
+    fn submit_trim(&self, request: &Request, done: Completion) {
+        self.core.submit(request, true, done);
     }
 
     fn tick(&self) -> Result<()> {
@@ -385,8 +408,22 @@ impl Backend for LockServiceEngine {
     }
 
     fn close(&self) {
-        let result = self.core.step(|locks, _, effects| locks.close(effects));
-        tracing::debug!(?result, "closed the lock service adapter");
+        let unanswered = self.core.step(|locks, _, effects| locks.close(effects));
+        tracing::debug!(error = ?unanswered.as_ref().err(), "closed the lock service adapter");
+        _ = catch_panic(|| {
+            self.core.service.end_waits();
+            Ok(())
+        });
+        // The service may be back, although the next retry is not due yet.
+        if let Some(releases) = unanswered.ok().filter(|releases| !releases.is_empty()) {
+            for (key, release) in releases {
+                let core = self.core.clone();
+                let job = move || core.release_at_close(&key, release);
+                // Without a thread, the lock is left to expire.
+                _ = self.core.pools.submit(CallKind::Calls, Box::new(job));
+            }
+            self.core.pools.finish_calls(CLOSE_WAIT);
+        }
         self.core.pools.stop();
         self.core.pools.wait(CLOSE_WAIT);
     }
@@ -439,7 +476,7 @@ impl LedgerReader for LockServiceEngine {
             Query::Counts => Ok(QueryResult::Counts(self.core.locks()?.counts())),
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
-            Query::Component(_) | Query::LastIssued => Err(Error::new(
+            Query::Component(_) | Query::LastIssued | Query::Waits(_) => Err(Error::new(
                 Status::Unsupported,
                 "cannot query the ledger: this node uses an external lock service, which stores \
                  only locks",
@@ -519,7 +556,7 @@ mod tests {
         let open = Op::OpenSession { secret: 1, name: "s".into(), ttl_ms: 10_000 };
         for op in [open, request] {
             let request = Request { session: SessionId(1), seq: 0, op };
-            core.locks().unwrap().submit(&request, Box::new(drop), core.now(), &mut effects);
+            core.locks().unwrap().submit(&request, false, Box::new(drop), core.now(), &mut effects);
         }
         (engine, clock, effects)
     }
@@ -558,12 +595,12 @@ mod tests {
             let released = LockServiceResult::Done(Ok(true));
             let name = req.to_string();
             let request = Request { session: SessionId(1), seq: 0, op: acquire(&name, None, req) };
-            locks.submit(&request, Box::new(drop), now, &mut effects);
+            locks.submit(&request, false, Box::new(drop), now, &mut effects);
             let LockServiceCall { id, key, .. } = effects.calls.pop().unwrap();
             locks.on_response(id, now, granted(), now, &mut effects);
             let token = locks.held(&key).unwrap().0.token;
             let request = Request { op: Op::Release { key, token }, ..request };
-            locks.submit(&request, Box::new(drop), now, &mut effects);
+            locks.submit(&request, false, Box::new(drop), now, &mut effects);
             locks.on_response(effects.calls.pop().unwrap().id, now, released, now, &mut effects);
         }
         assert!(locks.timers.len() < 10, "{} timers", locks.timers.len());
@@ -571,6 +608,47 @@ mod tests {
         clock.advance(600_000 * NS_PER_MS);
         locks.tick(engine.core.now(), &mut effects);
         assert!(matches!(effects.events[..], [Event::Lost { .. }]), "{:?}", effects.events);
+    }
+
+    /// Acquires and releases `count` locks while the service fails every release. Returns the
+    /// number of calls in each of the next poll intervals, in the last of which it is back.
+    fn calls_after_failed_releases(fencing: bool, count: u64, intervals: usize) -> Vec<usize> {
+        let capabilities = Capabilities { fencing, ..Capabilities::default() };
+        let (engine, clock, mut effects) = with_request(capabilities, Op::Tick);
+        let (now, mut locks) = (engine.core.now(), engine.core.locks().unwrap());
+        let failed = || LockServiceResult::Done(Err(Status::Unavailable.into()));
+        for token in 1..=count {
+            let op = acquire(&token.to_string(), None, token);
+            let request = Request { session: SessionId(1), seq: 0, op };
+            locks.submit(&request, false, Box::new(drop), now, &mut effects);
+            let LockServiceCall { id, key, .. } = effects.calls.pop().unwrap();
+            let granted = LockServiceResult::Attempt(Ok(AcquireOutcome::Acquired { token }));
+            locks.on_response(id, now, granted, now, &mut effects);
+            let request = Request { op: Op::Release { key, token: Token(token) }, ..request };
+            locks.submit(&request, false, Box::new(drop), now, &mut effects);
+            locks.on_response(effects.calls.pop().unwrap().id, now, failed(), now, &mut effects);
+        }
+        let calls_in = |interval| {
+            clock.advance(1_000 * NS_PER_MS);
+            let (now, mut calls) = (engine.core.now(), 0);
+            locks.tick(now, &mut effects);
+            while let Some(call) = effects.calls.pop() {
+                let is_back = interval == intervals;
+                let response = if is_back { LockServiceResult::Done(Ok(true)) } else { failed() };
+                locks.on_response(call.id, now, response, now, &mut effects);
+                calls += 1;
+            }
+            calls
+        };
+        let calls = (1..=intervals).map(calls_in).collect();
+        assert!(locks.close(&mut effects).is_empty());
+        calls
+    }
+
+    #[test]
+    fn outage_costs_one_release_per_interval_and_only_with_fencing() {
+        assert_eq!(calls_after_failed_releases(true, 1_000, 4), [1, 1, 1, 1_000]);
+        assert_eq!(calls_after_failed_releases(false, 1_000, 4), [0; 4]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::grant::{Renewal, RequestedTtl, ServiceGrant};
+use super::releases::Release;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, Rng, SessionId, Status, Token};
@@ -45,8 +46,9 @@ pub(super) struct LockServiceCall {
 pub(super) enum ServiceOperation {
     TryAcquire { ttl: Duration },
     Acquire { ttl: Duration, wait: Duration },
-    Release { token: u64 },
+    Release(Release),
     Renew { token: u64, ttl: Duration },
+    Trim { token: u64, ttl: Duration },
 }
 
 pub(super) enum LockServiceResult {
@@ -108,6 +110,8 @@ pub(super) struct QueuedAcquisition {
 pub(super) struct QueuedRenewal {
     pub(super) token: Token,
     pub(super) ttl_ms: u32,
+    /// Whether the holder has given the grant up.
+    pub(super) is_trim: bool,
     pub(super) done: Completion,
 }
 
@@ -117,8 +121,8 @@ pub(super) struct ServiceKeyState {
     pub(super) held: Option<ServiceGrant>,
     /// ID of the key's in-flight call.
     pub(super) in_flight_call: Option<u64>,
-    /// Pending releases, each with the service's token and an optional completion.
-    pub(super) releases: VecDeque<(u64, Option<Completion>)>,
+    /// Pending releases, each with an optional completion.
+    pub(super) releases: VecDeque<(Release, Option<Completion>)>,
     pub(super) renewals: VecDeque<QueuedRenewal>,
     pub(super) queue: VecDeque<QueuedAcquisition>,
     /// Time of the next acquire attempt, in CLOCK_BOOTTIME nanoseconds.
@@ -155,6 +159,7 @@ pub(super) enum CallPurpose {
         service_token: u64,
     },
     Release {
+        release: Release,
         done: Option<Completion>,
     },
     Renew {
@@ -173,6 +178,7 @@ pub(super) struct InFlightCall {
 pub(super) enum DeadlineTarget {
     Key(Key),
     Call(u64),
+    FailedReleases,
 }
 
 struct LocalSession {
@@ -187,6 +193,9 @@ pub(super) struct ServiceLocks {
     pub(super) entries: HashMap<Key, ServiceKeyState>,
     pub(super) calls: HashMap<u64, InFlightCall>,
     pub(super) timers: BinaryHeap<Reverse<(u64, DeadlineTarget)>>,
+    /// The releases that wait for a retry, oldest first.
+    pub(super) failed_releases: VecDeque<(Key, Release)>,
+    pub(super) has_release_timer: bool,
     /// Highest token seen per key, for at most [`TRACKED_KEYS_MAX`] keys.
     pub(super) highest_tokens: HashMap<Key, u64>,
     /// Tokens of the grants that this process holds.
@@ -241,6 +250,8 @@ impl ServiceLocks {
             entries: HashMap::new(),
             calls: HashMap::new(),
             timers: BinaryHeap::new(),
+            failed_releases: VecDeque::new(),
+            has_release_timer: false,
             highest_tokens: HashMap::new(),
             held_tokens: HashSet::new(),
             next_session: 1,
@@ -255,6 +266,7 @@ impl ServiceLocks {
     pub(super) fn submit(
         &mut self,
         request: &Request,
+        is_trim: bool,
         done: Completion,
         now: Moment,
         effects: &mut DeferredEffects,
@@ -309,7 +321,7 @@ impl ServiceLocks {
             Op::Renew { key, token, ttl_ms } => self.renew(
                 session,
                 key,
-                QueuedRenewal { token: *token, ttl_ms: *ttl_ms, done },
+                QueuedRenewal { token: *token, ttl_ms: *ttl_ms, is_trim, done },
                 now,
                 effects,
             ),
@@ -365,17 +377,22 @@ impl ServiceLocks {
             return effects.complete(done, Outcome::Closed);
         }
         for (key, done) in keys.iter().zip(split_completion(keys.len(), done)) {
-            self.queue_release(key, Some(done));
+            self.queue_release(key, Release::of, Some(done));
             self.advance(key, now, effects);
         }
     }
 
     /// Drops a grant locally and queues its release at the service.
-    pub(super) fn queue_release(&mut self, key: &Key, done: Option<Completion>) {
+    pub(super) fn queue_release(
+        &mut self,
+        key: &Key,
+        release: fn(u64) -> Release,
+        done: Option<Completion>,
+    ) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         if let Some(held) = entry.held.take() {
             self.held_tokens.remove(&held.token.0);
-            entry.releases.push_back((held.service_token, done));
+            entry.releases.push_back((release(held.service_token), done));
             entry.next_attempt_ns = 0;
         }
     }
@@ -502,7 +519,7 @@ impl ServiceLocks {
             let Some(entry) = self.entries.get(key) else { continue };
             if entry.held.as_ref().is_some_and(|h| h.session == session && h.req == req && req != 0)
             {
-                self.queue_release(key, None);
+                self.queue_release(key, Release::of, None);
                 effects.complete(done, Outcome::Cancelled { was_granted: true });
                 return self.advance(key, now, effects);
             }
@@ -521,7 +538,7 @@ impl ServiceLocks {
     ) {
         match self.entries.get(key).and_then(|e| e.held_by(session, token)) {
             Some(_) => {
-                self.queue_release(key, Some(done));
+                self.queue_release(key, Release::of, Some(done));
                 self.advance(key, now, effects);
             }
             None => effects.complete(done, Outcome::NotHolder { current: self.current_token(key) }),
@@ -558,10 +575,13 @@ impl ServiceLocks {
         self.advance(key, now, effects);
     }
 
-    /// Fails all pending requests with [`Status::Closed`].
-    pub(super) fn close(&mut self, effects: &mut DeferredEffects) {
+    /// Fails all pending requests with [`Status::Closed`]. Returns the releases that the service
+    /// has not answered, if they may be repeated.
+    pub(super) fn close(&mut self, effects: &mut DeferredEffects) -> Vec<(Key, Release)> {
         self.closed = true;
-        for (_, entry) in self.entries.drain() {
+        let mut unanswered: Vec<_> = self.failed_releases.drain(..).collect();
+        for (key, entry) in self.entries.drain() {
+            unanswered.extend(entry.releases.iter().map(|(release, _)| (key.clone(), *release)));
             let renewals = entry.renewals.into_iter().map(|queued| queued.done);
             let releases = entry.releases.into_iter().filter_map(|(_, done)| done);
             entry
@@ -573,13 +593,17 @@ impl ServiceLocks {
                 .for_each(|d| effects.fail(d, Status::Closed.into()));
         }
         for (_, call) in self.calls.drain() {
-            if let CallPurpose::Release { done: Some(done) }
+            if let CallPurpose::Release { release, .. } = call.purpose {
+                unanswered.push((call.key, release));
+            }
+            if let CallPurpose::Release { done: Some(done), .. }
             | CallPurpose::Renew { done: Some(done), .. } = call.purpose
             {
                 effects.fail(done, Status::Closed.into());
             }
         }
         self.timers.clear();
+        if self.settings.caps.fencing { unanswered } else { Vec::new() }
     }
 
     /// Removes the key's entry if it has no grant, request or in-flight call.

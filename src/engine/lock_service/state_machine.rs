@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::grant::{Renewal, ServiceGrant, remaining_ns};
+use super::releases::Release;
 use super::service_locks::{
     CallPurpose, DeadlineTarget, DeferredEffects, InFlightCall, LockServiceCall, LockServiceResult,
     QueuedAcquisition, RenewedGrant, ServiceLocks, ServiceOperation, TRACKED_KEYS_MAX,
@@ -28,7 +29,7 @@ const RETRY_MIN_NS: u64 = 10 * NS_PER_MS;
 const RESPONSE_WAIT_NS: u64 = 1_000 * NS_PER_MS;
 const TOKEN_MAX: u64 = (1 << 63) - 1;
 
-fn ns(time: Duration) -> u64 {
+pub(super) fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -67,10 +68,10 @@ impl ServiceLocks {
             matches!(call.purpose, CallPurpose::Acquire { is_blocking: true, .. })
         });
         if (in_flight.is_none() || (is_waiting && caps.fencing))
-            && let Some((token, done)) = entry.releases.pop_front()
+            && let Some((release, done)) = entry.releases.pop_front()
         {
-            let operation = ServiceOperation::Release { token };
-            let purpose = CallPurpose::Release { done };
+            let operation = ServiceOperation::Release(release);
+            let purpose = CallPurpose::Release { release, done };
             return self.start_call(key, purpose, operation, timeout, now, effects);
         }
         if in_flight.is_some() {
@@ -90,10 +91,14 @@ impl ServiceLocks {
                 false => effects.complete(renewal.done, Outcome::NotHolder { current }),
             }
         }
-        let (renewal, done) = match entry.renewals.pop_front() {
-            Some(queued) => (held.renewal(Some(queued.ttl_ms)), Some(queued.done)),
+        let (renewal, is_trim, done) = match entry.renewals.pop_front() {
+            Some(queued) => {
+                let renewal = held.renewal(Some(queued.ttl_ms));
+                // If the TTL is bounded, the adapter's own renewals will follow.
+                (renewal, queued.is_trim && renewal.ttl_ms == queued.ttl_ms, Some(queued.done))
+            }
             None if held.auto_renew && caps.renew && now.boottime_ns >= held.renew_ns => {
-                (held.renewal(None), None)
+                (held.renewal(None), false, None)
             }
             None => return,
         };
@@ -101,10 +106,14 @@ impl ServiceLocks {
             effects.renewed.push(RenewedGrant::of(held));
         }
         let ttl = Duration::from_millis(u64::from(renewal.ttl_ms));
-        // Automatic renewal starts after the first third of the TTL. Limit the call to another
-        // third, so that the last third is left for a retry.
-        let timeout = timeout.min(ttl / 3);
-        let operation = ServiceOperation::Renew { token: service_token, ttl: caps.round_ttl(ttl) };
+        let (token, rounded) = (service_token, caps.round_ttl(ttl));
+        let (operation, timeout) = if is_trim {
+            (ServiceOperation::Trim { token, ttl: rounded }, timeout)
+        } else {
+            // Automatic renewal starts after the first third of the TTL. Limit the call to another
+            // third, so that the last third is left for a retry.
+            (ServiceOperation::Renew { token, ttl: rounded }, timeout.min(ttl / 3))
+        };
         self.start_call(
             key,
             CallPurpose::Renew { renewal, done },
@@ -184,7 +193,12 @@ impl ServiceLocks {
         effects.calls.push(LockServiceCall { id, key: key.clone(), operation, timeout });
     }
 
-    fn add_timer(&mut self, at_ns: u64, timer: DeadlineTarget, effects: &mut DeferredEffects) {
+    pub(super) fn add_timer(
+        &mut self,
+        at_ns: u64,
+        timer: DeadlineTarget,
+        effects: &mut DeferredEffects,
+    ) {
         effects.has_earlier_deadline |=
             self.timers.peek().is_none_or(|Reverse((first, _))| at_ns < *first);
         self.timers.push(Reverse((at_ns, timer)));
@@ -202,6 +216,7 @@ impl ServiceLocks {
                 self.entries.get(key).is_some_and(|entry| entry.timer_ns == Some(*at_ns))
             }
             DeadlineTarget::Call(id) => self.calls.contains_key(id),
+            DeadlineTarget::FailedReleases => true,
         });
     }
 
@@ -246,6 +261,9 @@ impl ServiceLocks {
                 Some(Reverse((_, DeadlineTarget::Call(id)))) => self.abandon_call(id, now, effects),
                 Some(Reverse((_, DeadlineTarget::Key(key)))) => {
                     self.on_key_timer(&key, now, effects)
+                }
+                Some(Reverse((_, DeadlineTarget::FailedReleases))) => {
+                    self.on_release_timer(now, effects)
                 }
                 None => return,
             }
@@ -310,14 +328,19 @@ impl ServiceLocks {
             .and_then(|e| e.held.as_ref())
             .is_some_and(|h| h.remaining_ns(now) == 0)
         {
-            self.report_lost(key, effects);
+            self.report_lost(key, Release::of, effects);
         }
         self.advance(key, now, effects);
     }
 
     /// Reports a grant as lost, because it expired locally or the service rejected its renewal.
     /// Also queues a release, since the service may still consider the lock held.
-    fn report_lost(&mut self, key: &Key, effects: &mut DeferredEffects) {
+    fn report_lost(
+        &mut self,
+        key: &Key,
+        release: fn(u64) -> Release,
+        effects: &mut DeferredEffects,
+    ) {
         let Some(held) = self.entries.get(key).and_then(|e| e.held.as_ref()) else { return };
         effects.events.push(Event::Lost {
             session: held.session,
@@ -325,7 +348,7 @@ impl ServiceLocks {
             token: held.token,
             reason: TerminationReason::Expired,
         });
-        self.queue_release(key, None);
+        self.queue_release(key, release, None);
     }
 
     /// Abandons a call that timed out. Its thread may stay blocked, but the key accepts new calls.
@@ -334,7 +357,7 @@ impl ServiceLocks {
         call.is_abandoned = true;
         let key = call.key.clone();
         let taken = match &mut call.purpose {
-            CallPurpose::Release { done } | CallPurpose::Renew { done, .. } => done.take(),
+            CallPurpose::Release { done, .. } | CallPurpose::Renew { done, .. } => done.take(),
             CallPurpose::Acquire { .. } | CallPurpose::Confirm { .. } => None,
         };
         let requester = match call.purpose {
@@ -352,7 +375,7 @@ impl ServiceLocks {
             if entry.in_flight_call == Some(id) {
                 entry.in_flight_call = None;
             }
-            entry.releases.extend(confirming_token.map(|token| (token, None)));
+            entry.releases.extend(confirming_token.map(|token| (Release::of(token), None)));
             if let CallPurpose::Renew { renewal, .. } = call.purpose
                 && let Some(held) = entry.held.as_mut().filter(|held| held.token == renewal.token)
             {
@@ -469,12 +492,13 @@ impl ServiceLocks {
                     effects,
                 );
             }
-            (CallPurpose::Release { done: Some(done) }, LockServiceResult::Done(released)) => {
-                match released {
-                    Ok(true) => effects.complete(done, Outcome::Released),
-                    Ok(false) => effects.complete(done, Outcome::NotHolder { current: Token(0) }),
-                    Err(error) => effects.fail(done, error),
-                }
+            (CallPurpose::Release { release, done }, LockServiceResult::Done(released)) => {
+                self.on_release_response(&key, release, &released, now, effects);
+                let outcome = released.map(|was_held| match was_held {
+                    true => Outcome::Released,
+                    false => Outcome::NotHolder { current: Token(0) },
+                });
+                effects.results.extend(done.map(|done| (done, outcome)));
             }
             (CallPurpose::Renew { renewal, done }, LockServiceResult::Done(renewed)) => {
                 let sent = (sent_at, call.is_abandoned);
@@ -517,7 +541,7 @@ impl ServiceLocks {
                 // could free a newer grant, so skip the release if this process holds the key
                 // again.
                 if entry.held.is_none() || self.settings.caps.fencing {
-                    entry.releases.push_back((token, None));
+                    entry.releases.push_back((Release::of(token), None));
                 }
                 return;
             }
@@ -552,7 +576,7 @@ impl ServiceLocks {
         };
         if let Err(error) = self.validate_token(key, token) {
             if let Some(entry) = self.entries.get_mut(key) {
-                entry.releases.push_back((token, None));
+                entry.releases.push_back((Release::of(token), None));
             }
             return self.on_attempt_error(key, session, req, error, now, effects);
         }
@@ -581,7 +605,7 @@ impl ServiceLocks {
         effects: &mut DeferredEffects,
     ) {
         if let Some(entry) = self.entries.get_mut(key) {
-            entry.releases.push_back((token, None));
+            entry.releases.push_back((Release::of(token), None));
         }
         let error = Error::new(
             Status::Unavailable,
@@ -611,7 +635,7 @@ impl ServiceLocks {
         }) else {
             // The request was cancelled during the renewal.
             if let Some(entry) = self.entries.get_mut(key) {
-                entry.releases.push_back((token, None));
+                entry.releases.push_back((Release::of(token), None));
             }
             return;
         };
@@ -698,7 +722,7 @@ impl ServiceLocks {
                 Ok(Outcome::Renewed { remaining_ms: u64::from(held.ttl_ms), clock_ms: 0 })
             }
             (Ok(false), Some(_)) => {
-                self.report_lost(key, effects);
+                self.report_lost(key, Release::refused, effects);
                 Ok(Outcome::NotHolder { current: Token(0) })
             }
             (Ok(_), None) => Ok(Outcome::NotHolder { current: Token(0) }),

@@ -53,6 +53,12 @@ impl CallThreadPools {
         self.waits.has_capacity()
     }
 
+    /// Stops accepting calls of the kind [`CallKind::Calls`], and waits up to `timeout` for those
+    /// that are queued.
+    pub(super) fn finish_calls(&self, timeout: Duration) {
+        self.calls.finish(timeout);
+    }
+
     pub(super) fn stop(&self) {
         [&self.calls, &self.renewals, &self.waits].into_iter().for_each(|pool| pool.stop());
     }

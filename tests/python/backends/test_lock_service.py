@@ -229,6 +229,41 @@ def test_hung_release_times_out(stuck):
         stuck.resume.set()
 
 
+def failing_releases(base, table):
+    """Returns a service whose releases fail until ``is_back`` is set."""
+
+    class Failing(base):
+        is_back, releases = False, 0
+
+        def release(self, key, token, timeout):
+            self.releases += 1
+            if not self.is_back:
+                raise ConnectionError("no route")
+            return super().release(key, token, timeout)
+
+    return Failing(table, "n1")
+
+
+def test_failed_release_is_repeated_after_its_session_has_closed(table):
+    service = failing_releases(Fenced, table)
+    with open_node(service, service_poll=0.01) as node:
+        with node.session("brief", ttl=3600) as session, pytest.raises(tenure.UnavailableError):
+            session.acquire("k", ttl=3600).release()
+        wait_until(lambda: service.releases > 3)
+        service.is_back = True
+        wait_until(lambda: not table.live(b"k"))
+
+
+@pytest.mark.parametrize(("base", "releases"), [(Fenced, 2), (Plain, 1)])
+def test_close_repeats_a_failed_release_only_if_it_has_a_token(table, base, releases):
+    service = failing_releases(base, table)
+    with open_node(service, service_poll=60, session_ttl=3600) as node:
+        with pytest.raises(tenure.UnavailableError):
+            node.acquire("k", ttl=3600).release()
+        service.is_back = True
+    wait_until(lambda: service.releases == releases and bool(table.live(b"k")) == (base is Plain))
+
+
 def hang_in_release(node, stuck):
     stuck.hang_at = ("release", b"hung")
     node.acquire("hung", ttl=600)._release_later()

@@ -62,6 +62,13 @@ class EtcdServer:
             self.process.kill()
             self.process.wait()
 
+    @contextlib.contextmanager
+    def outage(self) -> Iterator[None]:
+        """Kills the server for the duration of the block."""
+        self.kill()
+        yield
+        self.start()
+
     def rebuild(self) -> None:
         """Replaces the server with an empty one."""
         self.kill()

@@ -149,17 +149,37 @@ pub trait LockService: Send + Sync + 'static {
     /// grant.
     ///
     /// # Errors
-    /// [`Status::Unavailable`]. The lock then expires with its TTL.
+    /// [`Status::Unavailable`]. The library retries if [`Capabilities::fencing`] is set. Otherwise
+    /// the lock expires with its TTL.
     fn release(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool>;
 
-    /// Extends the grant to `ttl` from now. Returns false, with no effect, if `token` does not
-    /// match the current grant. Called only if [`Capabilities::renew`] is set.
+    /// Like [`LockService::release`], for a grant whose renewal the service has refused. Its holder
+    /// was promised more time, and may still be stopping its work.
+    ///
+    /// # Errors
+    /// Same as [`LockService::release`].
+    fn release_refused(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool> {
+        self.release(key, token, timeout)
+    }
+
+    /// Makes the grant end `ttl` from now, which may be sooner than before. Returns false, with no
+    /// effect, if `token` does not match the current grant. Called only if [`Capabilities::renew`]
+    /// is set.
     ///
     /// # Errors
     /// [`Status::Unavailable`]. The library retries.
     fn renew(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
         let _ = (key, token, ttl, timeout);
         Err(unsupported("renew"))
+    }
+
+    /// Like [`LockService::renew`], for a grant that its holder has given up, so that no further
+    /// renewal is expected. The lock should be free after `ttl`, even if this process has ended.
+    ///
+    /// # Errors
+    /// Same as [`LockService::renew`].
+    fn trim(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        self.renew(key, token, ttl, timeout)
     }
 
     /// Returns the lock's holder, or `None` if the lock is free.
@@ -177,6 +197,10 @@ pub trait LockService: Send + Sync + 'static {
         let _ = (key, ttl, wait);
         Err(unsupported("acquire"))
     }
+
+    /// Makes the calls of [`LockService::acquire`] that are in progress time out now, so that a
+    /// node that closes leaves no waiter in the service. Must not block.
+    fn end_waits(&self) {}
 
     /// Returns the operations that [`crate::node::Gate::campaign`] needs, if the service has them.
     fn handover(&self) -> Option<&dyn HandoverService> {

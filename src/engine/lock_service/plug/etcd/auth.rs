@@ -68,9 +68,7 @@ impl Login {
             ("", _) => return Err(Error::invalid("etcd_password_file", "requires etcd_user")),
             (user, path) => Login {
                 user: user.to_owned(),
-                // The host may change its working directory before the file is read again.
-                password_file: std::path::absolute(path)
-                    .map_err(|e| Error::io("cannot resolve etcd_password_file", &e))?,
+                password_file: path.into(),
                 token: Mutex::default(),
                 turn: tokio::sync::Mutex::default(),
             },

@@ -11,7 +11,7 @@
 use std::error::Error as _;
 use std::future::Future;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use super::auth::{Login, MemberChannel};
-use super::rpc::{RangeRequest, UnaryRequest};
+use super::rpc::{LeaseGrantRequest, RangeRequest, UnaryRequest};
 use crate::base::permissions::Protection;
 use crate::base::sync::lock;
 use crate::base::text::excerpt;
@@ -39,6 +39,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The result of a request to one member.
+pub(super) type MemberResult<T> = std::result::Result<T, tonic::Status>;
+
 /// A client of one etcd cluster. Clones share their connections.
 #[derive(Clone)]
 pub(super) struct EtcdClient {
@@ -46,6 +49,8 @@ pub(super) struct EtcdClient {
     members: Arc<[(String, Mutex<MemberChannel>)]>,
     /// Index of the member that receives the first attempt.
     preferred: Arc<AtomicUsize>,
+    /// Whether the log already says that etcd is full.
+    has_warned: Arc<AtomicBool>,
 }
 
 /// If a request fails or is cancelled, this guard makes the client prefer the member that follows
@@ -75,7 +80,11 @@ impl EtcdClient {
             let channel = MemberChannel { channel: endpoint.connect_lazy(), login: login.cloned() };
             (url.trim_end_matches('/').to_owned(), Mutex::new(channel))
         });
-        EtcdClient { members: members.collect(), preferred: Arc::default() }
+        EtcdClient {
+            members: members.collect(),
+            preferred: Arc::default(),
+            has_warned: Arc::default(),
+        }
     }
 
     /// Returns the connection to the member that responded last.
@@ -139,12 +148,30 @@ impl EtcdClient {
         self.hedge(|channel| async move { channel.send(request.clone()).await }).await
     }
 
+    /// Like [`EtcdClient::send`], but returns `None` if etcd is full.
+    pub(super) async fn send_unless_full<R: UnaryRequest>(
+        &self,
+        request: R,
+    ) -> Result<Option<R::Response>> {
+        let request = &request;
+        self.hedge(|channel| async move { unless_full(channel.send(request.clone()).await) }).await
+    }
+
+    /// Returns the ID of a new lease of `ttl` seconds, or `None` if etcd is full.
+    pub(super) async fn grant_unless_full(&self, ttl: i64) -> Result<Option<i64>> {
+        let lease = self.send_unless_full(LeaseGrantRequest { ttl }).await?;
+        if !self.has_warned.swap(lease.is_none(), Relaxed) && lease.is_none() {
+            tracing::warn!("{}", full().message());
+        }
+        Ok(lease.map(|lease| lease.id))
+    }
+
     /// Runs `attempt` on one member after another, and returns the first successful result. Fails
     /// when every member has been tried and no attempt can still succeed. The caller sets the
     /// timeout.
     pub(super) async fn hedge<T, F>(&self, attempt: impl Fn(MemberChannel) -> F) -> Result<T>
     where
-        F: Future<Output = std::result::Result<T, tonic::Status>>,
+        F: Future<Output = MemberResult<T>>,
     {
         let (first, count) = (self.preferred.load(Relaxed), self.members.len());
         let rotation = RotateOnDrop { client: self, index: first };
@@ -177,6 +204,10 @@ impl EtcdClient {
                     }
                     Err(status) => status,
                 };
+                // The alarm applies to the whole cluster.
+                if is_full(&status) {
+                    return Err(full());
+                }
                 let failure = format!("{}: {}", self.members[index].0, cause(&status));
                 if is_permanent(&status) {
                     let message = format!("etcd rejected the request: {failure}");
@@ -198,6 +229,26 @@ impl EtcdClient {
             }
         }
     }
+}
+
+/// etcd uses the same code if it has too many requests.
+fn is_full(status: &tonic::Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().contains("database space exceeded")
+}
+
+pub(super) fn unless_full<T>(result: MemberResult<T>) -> MemberResult<Option<T>> {
+    match result {
+        Err(status) if is_full(&status) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the error of a write to a full etcd. Its outcome is unknown, because etcd still applies
+/// the write that exceeds its quota.
+pub(super) fn full() -> Error {
+    let message = "etcd is full (database space exceeded); compact and defragment it, and then run \
+                   `etcdctl alarm disarm`";
+    Error::new(Status::Unavailable, message)
 }
 
 fn is_permanent(status: &tonic::Status) -> bool {

@@ -16,6 +16,10 @@
 //! trying to renew it. The handover record is the key `{prefix}{name}@handover`, which has no
 //! lease.
 //!
+//! When etcd is full, it grants no lease and stores no key. Before 3.4.20 and 3.5.7, it can
+//! then refuse every transaction, even one that only reads. Renewals, releases and reads therefore
+//! fall back to the requests that still work.
+//!
 //! No grant is kept between calls: each call reads the holder's key from etcd. A request with an
 //! unknown outcome thus cannot leave this process with stale state. Every write is conditional, so
 //! that a delayed duplicate (see [`super::client`]) cannot undo a later write.
@@ -24,19 +28,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use super::auth::MemberChannel;
-use super::client::{CONNECT_TIMEOUT, EtcdClient};
+use super::client::{EtcdClient, MemberResult, full, unless_full};
+use super::leases::{PendingLease, discard, revoke};
 use super::marker::{Claim, Marker};
 use super::rpc::{
-    self, Compare, KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    self, Compare, KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use super::tokens::{TokenHistory, queue_name, token_of};
-use crate::base::{Error, Result, Status, task};
+use crate::base::{Error, Result, Status};
 use crate::engine::lock_service::plug::{AcquireOutcome, ReportedHolder};
 
 /// Bytes that are percent-encoded in a lock's name. They include `/` and `@`, so no key of one lock
@@ -57,64 +60,19 @@ pub(super) struct EtcdLock {
     record_key: String,
 }
 
-/// One key of a lock's queue and the lock's marker, read at the same revision.
+/// One key of a lock's queue and the lock's marker. Unless etcd is full, both are read at the same
+/// revision.
 struct Snapshot {
     queued: Option<KeyValue>,
     marker: Option<(KeyValue, Marker)>,
 }
 
-/// Owns the etcd lease of a queue key or marker until the caller has acquired the lock. Dropping
-/// this value revokes the lease, so that a call that fails or times out does not block the lock for
-/// a whole TTL.
-struct PendingLease {
-    /// `None` once the lease must not be revoked on drop.
-    client: Option<EtcdClient>,
-    id: i64,
-    ttl: Duration,
-}
-
-impl PendingLease {
-    async fn grant(client: &EtcdClient, ttl: i64) -> Result<PendingLease> {
-        let granted = client.send(LeaseGrantRequest { ttl }).await?;
-        let ttl = Duration::from_secs(granted.ttl.unsigned_abs().max(1));
-        Ok(PendingLease { client: Some(client.clone()), id: granted.id, ttl })
-    }
-
-    fn keep(mut self) {
-        self.client = None;
-    }
-
-    fn into_grant(self, own_key: &KeyValue) -> AcquireOutcome {
-        self.keep();
-        AcquireOutcome::Acquired { token: token_of(own_key) }
-    }
-
-    async fn leave_queue(mut self) {
-        if let Some(client) = self.client.clone() {
-            revoke(client, self.id).await;
-            self.client = None;
-        }
-    }
-}
-
-impl Drop for PendingLease {
-    fn drop(&mut self) {
-        if let (Some(client), Ok(runtime)) = (self.client.take(), Handle::try_current()) {
-            task::spawn_on(&runtime, revoke(client, self.id));
-        }
-    }
-}
-
-async fn revoke(client: EtcdClient, id: i64) {
-    let request = client.hedge(|channel| async move {
-        match channel.send(LeaseRevokeRequest { id }).await {
-            Err(status) if status.code() == Code::NotFound => Ok(()),
-            result => result,
-        }
-    });
-    if !matches!(timeout(CONNECT_TIMEOUT, request).await, Ok(Ok(()))) {
-        tracing::debug!(lease = id, "cannot revoke an etcd lease; it will expire");
-    }
+/// What follows a renewal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Renewal {
+    Continuing,
+    /// The holder has given the grant up.
+    Last,
 }
 
 fn node_of(key: &KeyValue) -> &[u8] {
@@ -172,9 +130,9 @@ impl EtcdLock {
         TxnRequest { success: reads.map(RequestOp::get).to_vec(), ..TxnRequest::default() }
     }
 
-    fn snapshot_of(&self, response: TxnResponse) -> Result<Snapshot> {
+    fn snapshot_of(&self, keys: impl IntoIterator<Item = KeyValue>) -> Result<Snapshot> {
         let mut snapshot = Snapshot { queued: None, marker: None };
-        for key in response.into_keys() {
+        for key in keys {
             if key.key == self.marker_key.as_bytes() {
                 let marker = Marker::decode(&key)?;
                 snapshot.marker = Some((key, marker));
@@ -188,8 +146,19 @@ impl EtcdLock {
 
     /// Reads the first key of the queue, and the marker.
     async fn head(&self) -> Result<Snapshot> {
-        let request = self.snapshot_request(self.first_key(rpc::SORT_ASCEND));
-        self.snapshot_of(self.client.send(request).await?)
+        let read = |channel| async move { self.read_head(&channel).await };
+        self.snapshot_of(self.client.hedge(read).await?)
+    }
+
+    async fn read_head(&self, member: &MemberChannel) -> MemberResult<Vec<KeyValue>> {
+        let first = || self.first_key(rpc::SORT_ASCEND);
+        if let Some(response) = unless_full(member.send(self.snapshot_request(first())).await)? {
+            return Ok(response.into_keys().collect());
+        }
+        // The marker comes first. If its queue key is then missing, that key has been deleted.
+        let mut keys = member.send(RangeRequest::key(&*self.marker_key)).await?.kvs;
+        keys.extend(member.send(first()).await?.kvs);
+        Ok(keys)
     }
 
     /// Returns whether `key` belongs to this node and has the fencing token `token`. The token
@@ -245,19 +214,27 @@ impl EtcdLock {
 
     /// Claims the lock for `own_key`, which is first in the queue. Returns false if that key is
     /// gone, or if another grant's marker exists.
-    async fn claim(&self, own_key: &KeyValue, ttl: Duration) -> Result<bool> {
+    async fn claim(
+        &self,
+        own_key: &KeyValue,
+        pending: &mut PendingLease,
+        ttl: Duration,
+    ) -> Result<bool> {
         let claim = Claim::new(token_of(own_key), seconds(ttl));
-        let lease = PendingLease::grant(&self.client, claim.lifetime()).await?;
+        let lease = self.client.send(LeaseGrantRequest { ttl: claim.lifetime() }).await?.id;
+        pending.marker = Some(lease);
         let txn = TxnRequest {
             compare: vec![exists(own_key), Compare::created_at(&*self.marker_key, 0)],
-            success: vec![self.put_marker(Marker::Held(claim), lease.id)],
+            success: vec![self.put_marker(Marker::Held(claim), lease)],
             failure: vec![RequestOp::get(RangeRequest::key(&*self.marker_key))],
         };
         let response = self.client.send(txn).await?;
         // The marker already exists if a duplicate of this transaction created it.
-        let is_claimed = response.succeeded || response.into_keys().any(|m| m.lease == lease.id);
-        if is_claimed {
-            lease.keep();
+        let is_claimed = response.succeeded || response.into_keys().any(|m| m.lease == lease);
+        if !is_claimed {
+            // This also keeps a late duplicate of the transaction from creating the marker.
+            revoke(&self.client, lease).await?;
+            pending.marker = None;
         }
         Ok(is_claimed)
     }
@@ -268,17 +245,11 @@ impl EtcdLock {
         let Marker::Held(Claim { token, ttl, .. }) = *marker else { return Ok(()) };
         // This lease is never revoked, because it may carry the marker even after an error.
         let lease = self.client.send(LeaseGrantRequest { ttl }).await?.id;
-        let put = self.put_marker(Marker::Lost { token }, lease);
-        self.replace_marker(key, TxnRequest::when(Compare::unmodified(key), [put])).await.map(drop)
-    }
-
-    /// Sends `txn`, which moves `old` to another lease, and returns whether it has succeeded.
-    async fn replace_marker(&self, old: &KeyValue, txn: TxnRequest) -> Result<bool> {
-        let succeeded = self.client.send(txn).await?.succeeded;
-        if succeeded {
-            task::spawn(revoke(self.client.clone(), old.lease));
+        let put = self.put_marker(Marker::Ending { token }, lease);
+        if self.client.send(TxnRequest::when(Compare::unmodified(key), [put])).await?.succeeded {
+            discard(&self.client, key.lease);
         }
-        Ok(succeeded)
+        Ok(())
     }
 
     pub(super) async fn try_acquire(self, ttl: Duration) -> Result<AcquireOutcome> {
@@ -292,24 +263,30 @@ impl EtcdLock {
         if let Some(token) = first {
             return Ok(AcquireOutcome::Held { token });
         }
-        let (lease, own_key, first) = self.enqueue(ttl).await?;
+        let (mut lease, own_key, first) = self.enqueue(ttl).await?;
         let is_first = first.key == own_key.key;
-        if is_first && self.claim(&own_key, ttl).await? {
-            return Ok(lease.into_grant(&own_key));
+        if is_first && self.claim(&own_key, &mut lease, ttl).await? {
+            lease.keep();
+            return Ok(AcquireOutcome::Acquired { token: token_of(&own_key) });
         }
         lease.leave_queue().await;
         Ok(AcquireOutcome::Held { token: if is_first { 0 } else { token_of(&first) } })
     }
 
-    pub(super) async fn acquire(self, ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
-        let mut deadline = std::pin::pin!(sleep(wait));
+    pub(super) async fn acquire(
+        self,
+        ttl: Duration,
+        deadline: impl Future,
+    ) -> Result<AcquireOutcome> {
+        let mut deadline = std::pin::pin!(deadline);
         // If the lease expires during the wait, the waiter queues again.
         loop {
-            let (lease, own_key, first) = self.enqueue(ttl).await?;
+            let (mut lease, own_key, first) = self.enqueue(ttl).await?;
             let mut is_next = first.key == own_key.key;
             loop {
-                if is_next && self.claim(&own_key, ttl).await? {
-                    return Ok(lease.into_grant(&own_key));
+                if is_next && self.claim(&own_key, &mut lease, ttl).await? {
+                    lease.keep();
+                    return Ok(AcquireOutcome::Acquired { token: token_of(&own_key) });
                 }
                 // The deadline does not cut this short, so that even the shortest wait starts to
                 // count a lost grant's TTL.
@@ -324,7 +301,7 @@ impl EtcdLock {
                             break;
                         }
                     }
-                    () = &mut deadline => {
+                    _ = &mut deadline => {
                         lease.leave_queue().await;
                         return Ok(AcquireOutcome::Held { token });
                     }
@@ -347,7 +324,7 @@ impl EtcdLock {
             return Ok(None);
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let ahead = self.snapshot_of(response)?;
+        let ahead = self.snapshot_of(response.into_keys())?;
         if let (None, Some(marker)) = (&ahead.queued, &ahead.marker) {
             self.mark_lost(marker).await?;
         }
@@ -384,38 +361,50 @@ impl EtcdLock {
         sleep(WATCH_RETRY_DELAY).await;
     }
 
-    pub(super) async fn renew(self, token: u64, ttl: Duration) -> Result<bool> {
+    pub(super) async fn renew(self, token: u64, ttl: Duration, renewal: Renewal) -> Result<bool> {
+        let ttl = seconds(ttl);
         loop {
             let Some((head, lease_ttl)) = self.keep_alive(token).await? else { return Ok(false) };
-            let Snapshot { queued: Some(key), marker: Some((marker, Marker::Held(claim))) } = head
-            else {
+            let Snapshot { queued: Some(key), marker: Some((marker_key, marker)) } = head else {
                 return Ok(false);
             };
-            if claim.token != token {
+            if marker.token() != token {
                 return Ok(false);
             }
-            if !claim.covers(seconds(ttl)) {
-                let claim = Claim::new(token, claim.ttl.max(seconds(ttl)));
-                let lease = self.client.send(LeaseGrantRequest { ttl: claim.lifetime() }).await?.id;
-                let txn = TxnRequest {
-                    compare: vec![exists(&key), Compare::unmodified(&marker)],
-                    success: vec![self.put_marker(Marker::Held(claim), lease)],
-                    failure: Vec::new(),
-                };
-                if !self.replace_marker(&marker, txn).await? {
-                    continue;
+            // The lease's TTL cannot show a change, because etcd raises it to a minimum of its own.
+            let claim = marker.claim().filter(|claim| ttl <= claim.ttl.min(lease_ttl));
+            let next = match renewal {
+                Renewal::Last => Marker::Ending { token },
+                _ if claim.is_some_and(|claim| claim.ttl == ttl && claim.is_fresh()) => {
+                    return Ok(true);
                 }
-            }
-            if lease_ttl >= seconds(ttl) {
-                return Ok(true);
-            }
-            // The TTL of an etcd lease is fixed, so a longer TTL requires moving the key to a new
-            // lease. Neither lease is revoked: if the outcome is unknown, the key may be attached
-            // to either lease. The unused lease expires.
-            let lease = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?.id;
-            let put = PutRequest { lease, ..PutRequest::new(key.key.clone(), key.value.clone()) };
-            let txn = TxnRequest::when(Compare::unmodified(&key), [RequestOp::set(put)]);
+                Renewal::Continuing => Marker::Held(Claim::new(token, ttl)),
+            };
+            // The TTL of an etcd lease is fixed, so both keys move to new leases.
+            let Some(lease) = self.client.grant_unless_full(ttl).await? else {
+                // If the old leases suffice, the move would only speed up a takeover after a crash.
+                // That is not worth a held lock, but it is the whole purpose of a last renewal.
+                if claim.is_none() || renewal == Renewal::Last {
+                    return Err(full());
+                }
+                let keep_alive = LeaseKeepAliveRequest { id: marker_key.lease };
+                return Ok(self.client.send(keep_alive).await?.ttl > 0);
+            };
+            let marker_lease = match next.claim().map(Claim::lifetime) {
+                Some(ttl) => self.client.send(LeaseGrantRequest { ttl }).await?.id,
+                None => lease,
+            };
+            let put = PutRequest { lease, ..PutRequest::new(&*key.key, &*key.value) };
+            let txn = TxnRequest {
+                compare: vec![Compare::unmodified(&key), Compare::unmodified(&marker_key)],
+                success: vec![RequestOp::set(put), self.put_marker(next, marker_lease)],
+                failure: Vec::new(),
+            };
+            // Unless this attempt succeeds, the keys may be attached to the old or the new leases.
+            // The unused ones then expire.
             if self.client.send(txn).await?.succeeded {
+                discard(&self.client, key.lease);
+                discard(&self.client, marker_key.lease);
                 return Ok(true);
             }
         }
@@ -429,8 +418,7 @@ impl EtcdLock {
         // member knew the current leader after this call began. If the leader changes after the
         // read, the new leader restarts the TTL of every lease.
         let attempt = |channel: MemberChannel| async move {
-            let read = self.snapshot_request(self.first_key(rpc::SORT_ASCEND));
-            let head = match self.snapshot_of(channel.send(read).await?) {
+            let head = match self.snapshot_of(self.read_head(&channel).await?) {
                 Ok(head) => head,
                 Err(error) => return Ok(Err(error)),
             };
@@ -443,19 +431,52 @@ impl EtcdLock {
         self.client.hedge(attempt).await?
     }
 
+    /// Ends a grant on which nobody relies. Removes its marker even if its lease has ended.
     pub(super) async fn release(self, token: u64) -> Result<bool> {
+        let Snapshot { queued, marker } = self.head().await?;
+        let key = queued.filter(|key| token_of(key) == token);
+        if key.as_ref().is_some_and(|key| !self.is_own(key, token)) {
+            return Ok(false);
+        }
+        let marker = marker.filter(|(_, marker)| marker.token() == token).map(|(key, _)| key);
+        if let Some(first) = marker.as_ref().or(key.as_ref()) {
+            self.delete(first, marker.as_ref(), key.as_ref()).await?;
+        }
+        Ok(key.is_some())
+    }
+
+    /// Ends a grant whose holder may still be at work. If its lease has ended, its marker stays.
+    pub(super) async fn release_refused(self, token: u64) -> Result<bool> {
         let Snapshot { queued, marker } = self.head().await?;
         let Some(key) = queued.filter(|key| self.is_own(key, token)) else { return Ok(false) };
         let marker = marker.filter(|(_, marker)| marker.token() == token).map(|(key, _)| key);
-        let own_keys = || std::iter::once(&key).chain(&marker);
-        let deletes: Vec<_> = own_keys().map(|key| RequestOp::delete(&*key.key)).collect();
-        // Ignore whether the condition held: it is also false if a duplicate of this transaction
-        // has already deleted the key. The read above has shown that the grant was current.
-        self.client.send(TxnRequest::when(exists(&key), deletes)).await?;
-        for key in own_keys() {
-            task::spawn(revoke(self.client.clone(), key.lease));
-        }
+        self.delete(&key, marker.as_ref(), Some(&key)).await?;
         Ok(true)
+    }
+
+    /// Deletes the marker and the queue key of a grant, if `required` still exists.
+    async fn delete(
+        &self,
+        required: &KeyValue,
+        marker: Option<&KeyValue>,
+        queued: Option<&KeyValue>,
+    ) -> Result<()> {
+        // The marker comes first, or a waiter would take it for that of a lost grant.
+        let keys = || marker.into_iter().chain(queued);
+        let deletes: Vec<_> = keys().map(|key| RequestOp::delete(&*key.key)).collect();
+        match self.client.send_unless_full(TxnRequest::when(exists(required), deletes)).await? {
+            Some(response) if response.succeeded => {
+                keys().for_each(|key| discard(&self.client, key.lease));
+            }
+            // The condition is also false if a duplicate of this transaction has deleted the keys.
+            Some(_) => queued.into_iter().for_each(|key| discard(&self.client, key.lease)),
+            None => {
+                for key in keys() {
+                    revoke(&self.client, key.lease).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn holder(self) -> Result<Option<ReportedHolder>> {

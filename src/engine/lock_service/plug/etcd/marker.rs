@@ -17,26 +17,34 @@
 //!    lease expires, whether or not the contender is still running.
 //! 4. In case no contender ever comes, the marker of a held lock has a lease too, of
 //!    [`LIFETIME_TTLS`] times the TTL. A renewal moves it to a new lease after [`REFRESH_TTLS`]
-//!    times the TTL, or if the TTL grows. All other renewals write nothing.
+//!    times the TTL, or if the TTL changes. All other renewals write nothing.
+//! 5. A holder that gives its grant up with a delay takes step 3 itself, and moves its queue key to
+//!    the same lease. The lock is then free when that lease expires, without a second TTL.
 //!
 //! # Why it is safe
-//! No lease of a marker ever gets a keep-alive. Each leader starts such a lease's timer no earlier
-//! than the lease was requested, so there is no extension that a stale leader could miss, and the
-//! lease lasts its TTL. Leader changes only prolong it. No two clocks are compared.
+//! Nobody relies on a keep-alive of a marker's lease. Each leader starts such a lease's timer no
+//! earlier than the lease was requested, so there is no extension that a stale leader could miss,
+//! and the lease lasts its TTL. Leader changes only prolong it. No two clocks are compared.
 //!
 //! A holder relies on a grant for one TTL from the start of its last successful claim or renewal.
 //! That call has seen the queue key, and a marker with at least that TTL whose lease outlasts it.
 //! The lease of step 3 is requested after the queue key was seen missing, and thus after that call
 //! began. So unless the holder releases the lock, the marker outlives the holder's deadline, and
-//! nobody can claim the lock until then.
+//! nobody can claim the lock until then. A renewal can lower the marker's TTL, because the adapter
+//! has moved the holder's deadline before it sends a shorter renewal.
+//!
+//! The exception is a full etcd, which grants no lease, so that step 4 sends a keep-alive instead.
+//! Nobody can claim a lock then, and the first renewal afterwards replaces the lease. Only a leader
+//! that has stalled for eight TTLs, and wakes before that renewal, could revoke the marker early.
 //!
 //! A crash leaves a marker with a lease, or none. One between queueing and claiming leaves none, so
 //! a dead waiter costs no second TTL. Every write of a marker requires the marker that its writer
 //! has read, or a queue key that has not claimed yet, so a delayed duplicate has no effect.
 //!
-//! A holder that has lost its queue key cannot remove the marker. The adapter releases a lost grant
-//! at once, while the host may still be stopping its work. Clients that predate markers neither
-//! write nor read them: they share the queue, but not this protection.
+//! A grant that etcd has refused to renew leaves its marker if its queue key is gone. The adapter
+//! releases it at once, while the host may still be stopping its work. Any other release removes
+//! the marker. Clients that predate markers neither write nor read them: they share the queue, but
+//! not this protection.
 
 use std::fmt;
 
@@ -54,8 +62,8 @@ const REFRESH_TTLS: i64 = 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Marker {
     Held(Claim),
-    /// The marker's lease is counting the TTL of the grant `token`.
-    Lost {
+    /// The marker's lease is counting the last TTL of the grant `token`, which is lost or given up.
+    Ending {
         token: u64,
     },
 }
@@ -64,7 +72,7 @@ pub(super) enum Marker {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) token: u64,
-    /// The longest TTL of the grant so far, in seconds.
+    /// In seconds.
     pub(super) ttl: i64,
     /// The holder's CLOCK_BOOTTIME before it requested the marker's lease, in ms. It has no meaning
     /// for any other node.
@@ -86,10 +94,10 @@ impl Claim {
         self.ttl.saturating_mul(LIFETIME_TTLS)
     }
 
-    /// Returns whether the holder, which is the caller, may rely on the grant for `ttl` seconds.
-    pub(super) fn covers(self, ttl: i64) -> bool {
+    /// Returns whether the marker's lease outlasts another TTL. Only the holder can tell.
+    pub(super) fn is_fresh(self) -> bool {
         let age = now_ms().saturating_sub(self.since_ms) / 1000;
-        ttl <= self.ttl && age < self.ttl.saturating_mul(REFRESH_TTLS).unsigned_abs()
+        age < self.ttl.saturating_mul(REFRESH_TTLS).unsigned_abs()
     }
 }
 
@@ -101,7 +109,7 @@ impl Marker {
                 ttl: ttl.parse().ok()?,
                 since_ms: since_ms.parse().ok()?,
             })),
-            ["lost", token] => Some(Marker::Lost { token: token.parse().ok()? }),
+            ["lost", token] => Some(Marker::Ending { token: token.parse().ok()? }),
             _ => None,
         };
         str::from_utf8(&key.value).ok().and_then(parse).ok_or_else(|| {
@@ -110,9 +118,16 @@ impl Marker {
         })
     }
 
+    pub(super) fn claim(self) -> Option<Claim> {
+        match self {
+            Marker::Held(claim) => Some(claim),
+            Marker::Ending { .. } => None,
+        }
+    }
+
     pub(super) fn token(self) -> u64 {
         match self {
-            Marker::Held(Claim { token, .. }) | Marker::Lost { token } => token,
+            Marker::Held(Claim { token, .. }) | Marker::Ending { token } => token,
         }
     }
 }
@@ -123,7 +138,7 @@ impl fmt::Display for Marker {
             Marker::Held(Claim { token, ttl, since_ms }) => {
                 write!(f, "held {token} {ttl} {since_ms}")
             }
-            Marker::Lost { token } => write!(f, "lost {token}"),
+            Marker::Ending { token } => write!(f, "lost {token}"),
         }
     }
 }

@@ -1,12 +1,13 @@
 //! A [`LockService`] backed by an existing etcd cluster.
 //!
-//! [`lock`] implements the protocol, [`marker`] protects it from leases that end early, [`tokens`]
-//! derives the fencing tokens, [`client`] fails over between etcd's members, [`auth`]
-//! authenticates, and [`rpc`] declares the gRPC messages. This module runs that async code on a
-//! private thread, and offers a blocking API.
+//! [`lock`] implements the protocol, [`marker`] protects it from leases that end early, [`leases`]
+//! cleans up after it, [`tokens`] derives the fencing tokens, [`client`] fails over between etcd's
+//! members, [`auth`] authenticates, and [`rpc`] declares the gRPC messages. This module runs that
+//! async code on a private thread, and offers a blocking API.
 
 mod auth;
 mod client;
+mod leases;
 mod lock;
 mod marker;
 mod rpc;
@@ -18,11 +19,11 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use self::auth::Login;
 use self::client::{CONNECT_TIMEOUT, EtcdClient, TlsContents};
-use self::lock::EtcdLock;
+use self::lock::{EtcdLock, Renewal};
 use self::rpc::RangeRequest;
 use self::tokens::TokenHistory;
 use super::{AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder};
@@ -35,6 +36,7 @@ pub struct Etcd {
     runtime: Handle,
     node: String,
     prefix: String,
+    waits_ended: Arc<Notify>,
     /// Dropping this sender stops the runtime thread.
     _stop: oneshot::Sender<()>,
 }
@@ -59,6 +61,7 @@ impl Etcd {
     /// [`Status::InvalidArgument`].
     pub fn connect(config: &Config, node: &str) -> Result<Etcd> {
         NodeId::new(node)?;
+        let config = &config.with_absolute_paths()?;
         let tls = TlsContents::read(config)?;
         let endpoints = client::endpoints(config, &tls)?;
         let login = Login::configured(config)?;
@@ -82,7 +85,8 @@ impl Etcd {
             Ok(client)
         })?;
         let tokens = Arc::new(TokenHistory::new(&prefix));
-        Ok(Etcd { client, tokens, runtime: handle, node: node.to_owned(), prefix, _stop: stop })
+        let (node, waits_ended) = (node.to_owned(), Arc::default());
+        Ok(Etcd { client, tokens, runtime: handle, node, prefix, waits_ended, _stop: stop })
     }
 
     fn lock(&self, key: &[u8]) -> EtcdLock {
@@ -143,8 +147,16 @@ impl LockService for Etcd {
         run(&self.runtime, timeout, self.lock(key).release(token))
     }
 
+    fn release_refused(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool> {
+        run(&self.runtime, timeout, self.lock(key).release_refused(token))
+    }
+
     fn renew(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
-        run(&self.runtime, timeout, self.lock(key).renew(token, ttl))
+        run(&self.runtime, timeout, self.lock(key).renew(token, ttl, Renewal::Continuing))
+    }
+
+    fn trim(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        run(&self.runtime, timeout, self.lock(key).renew(token, ttl, Renewal::Last))
     }
 
     fn holder(&self, key: &[u8], timeout: Duration) -> Result<Option<ReportedHolder>> {
@@ -152,8 +164,18 @@ impl LockService for Etcd {
     }
 
     fn acquire(&self, key: &[u8], ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
+        let (lock, waits_ended) = (self.lock(key), Arc::clone(&self.waits_ended));
+        let acquire = async move {
+            // Both the timer and the notification count from here, not from their first poll.
+            let deadline = tokio::time::timeout(wait, waits_ended.notified());
+            lock.acquire(ttl, deadline).await
+        };
         // The extra time is for joining and leaving the queue.
-        run(&self.runtime, wait.saturating_add(CONNECT_TIMEOUT), self.lock(key).acquire(ttl, wait))
+        run(&self.runtime, wait.saturating_add(CONNECT_TIMEOUT), acquire)
+    }
+
+    fn end_waits(&self) {
+        self.waits_ended.notify_waiters();
     }
 
     fn handover(&self) -> Option<&dyn HandoverService> {
