@@ -25,7 +25,7 @@ class DistributedLock {
   virtual std::string getHolderNodeId(const std::string& key) const = 0;
   virtual std::string nodeId() const = 0;
 
-  /// Like tryAcquire(), but a release keeps the key from other nodes until `min_hold` after this
+  /// Like tryAcquire(), but a release keeps the key from all nodes until `min_hold` after this
   /// call, or until the TTL ends if that is earlier. ClusterLock and InProcessLock implement the
   /// hold; the default has none. Not part of ThemisDB's interface; see LockAdapter.
   virtual bool tryAcquireAtLeast(const std::string& key, int64_t ttl_ms,
@@ -42,6 +42,20 @@ class DistributedLock {
 
 namespace detail {
 
+// Returns how long a tick that starts at `now` must keep its key. A fixed 60 s would not do: each
+// tick of a schedule of every minute would start later than the last, until one missed its minute.
+inline milliseconds hold_of_tick(std::chrono::system_clock::time_point now) {
+  // A node whose clock is behind is still in the tick's minute when ours has ended.
+  constexpr std::chrono::seconds clock_skew(15);
+  const auto next_minute = std::chrono::floor<std::chrono::minutes>(now) + std::chrono::minutes(1);
+  return std::chrono::ceil<milliseconds>(next_minute + clock_skew - now);
+}
+
+// A TTL that is not positive is a mistake, and stays one.
+inline int64_t round_up_ttl(int64_t ttl_ms, milliseconds minimum) {
+  return ttl_ms > 0 ? std::max<int64_t>(ttl_ms, minimum.count()) : ttl_ms;
+}
+
 // Implements the interface on a session. Fencing tokens keep a late release from freeing another
 // holder's lock.
 class SessionLock : public DistributedLock {
@@ -56,15 +70,16 @@ class SessionLock : public DistributedLock {
     }
   }
 
-  /// Acquires the lock and never renews it. Returns false if the lock is held, and after an error,
-  /// such as a TTL outside 100 ms to 48 h or a lack of quorum. See lastError().
+  /// Acquires the lock and never renews it. A TTL below 100 ms is rounded up. Returns false if the
+  /// lock is held, and after an error, such as a TTL over 48 h or a lack of quorum. See
+  /// lastError().
   bool tryAcquire(const std::string& key, int64_t ttl_ms) override {
     return tryAcquireAtLeast(key, ttl_ms, milliseconds::zero());
   }
 
   bool tryAcquireAtLeast(const std::string& key, int64_t ttl_ms, milliseconds min_hold) override {
     last_error().reset();
-    const milliseconds ttl(ttl_ms);
+    const milliseconds ttl(round_up_ttl(ttl_ms, min_ttl));
     const Clock::time_point requested = Clock::now();
     const Result<uint64_t> token = acquire(key, ttl);
     if (!token) {
@@ -92,7 +107,6 @@ class SessionLock : public DistributedLock {
     const bool is_early = Clock::now() < grant->hold_end;
     const auto done = is_early ? release_after_hold(key, *grant, /*wait=*/true)
                                : session_.release(key, grant->token);
-    if (is_early) keep(key, *grant);
     // NotHolder means that the lock has expired. After an outage, the library retries by itself.
     if (!done && done.error().status() != Status::NotHolder) report("release", key, done.error());
   }
@@ -126,6 +140,7 @@ class SessionLock : public DistributedLock {
   };
   // Oldest first. All but the last have expired.
   using ThreadGrants = std::vector<ThreadGrant>;
+  static constexpr milliseconds min_ttl{100};
   // Bounds the memory of a host that lets its locks expire instead of releasing them.
   static constexpr size_t grants_per_key = 64;
 
@@ -146,33 +161,7 @@ class SessionLock : public DistributedLock {
     return taken;
   }
 
-  // Remembers a released grant whose hold continues, and forgets those whose hold has ended.
-  void keep(const std::string& key, const ThreadGrant& grant) {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    kept_[key] = grant;
-    if (kept_.size() < 2 * kept_after_sweep_) return;
-    const Clock::time_point now = Clock::now();
-    for (auto kept = kept_.begin(); kept != kept_.end();)
-      kept = kept->second.hold_end < now ? kept_.erase(kept) : std::next(kept);
-    kept_after_sweep_ = kept_.size();
-  }
-  std::optional<ThreadGrant> take_kept(const std::string& key) {
-    const std::lock_guard<std::mutex> lock(mutex_);
-    const auto kept = kept_.extract(key);
-    return kept ? std::optional(kept.mapped()) : std::nullopt;
-  }
-
   Result<uint64_t> acquire(const std::string& key, milliseconds ttl) {
-    // Renewing a grant whose hold continues leaves no gap for another node.
-    if (const auto kept = take_kept(key); kept && Clock::now() < kept->hold_end) {
-      const auto renewed =
-          call(tenure_session_renew, session_.get(), key, kept->token, ttl, nullptr);
-      if (renewed) return kept->token;
-      if (renewed.error().status() != Status::NotHolder) {
-        keep(key, *kept);
-        return renewed.error();
-      }
-    }
     LockOptions options;
     options.ttl = ttl;
     options.manual = true;
@@ -203,8 +192,6 @@ class SessionLock : public DistributedLock {
   std::string node_id_;
   std::mutex mutex_;
   std::map<std::string, ThreadGrants> grants_;
-  std::map<std::string, ThreadGrant> kept_;
-  size_t kept_after_sweep_ = 0;
 };
 
 }  // namespace detail
@@ -243,14 +230,15 @@ class InProcessLock final : public detail::SessionLock {
 ///     orchestrator.set_distributed_lock(service).value();
 ///
 /// If a caller of tryAcquire() crashes or is partitioned, nobody else can acquire the lock until
-/// its TTL expires. release() and the destructor free the lock without waiting for the TTL, unless
-/// the cluster has no quorum until the node closes. A lock that Tenure's Orchestrator holds for a
-/// job expires with that job's lease.
+/// its TTL expires. release() and the destructor free the lock without waiting for the TTL. During
+/// an outage, the library retries that until this object is destroyed. A lock that Tenure's
+/// Orchestrator holds for a job expires with that job's lease.
 class ClusterLock final : public detail::SessionLock {
  public:
   /// Whether open() accepts an in-memory node, whose locks exclude no other process.
   enum class InMemory { Reject, Allow };
 
+  /// Also succeeds during an outage, so that the host can start. See lastError().
   /// @param node Must outlive the lock.
   /// @param name The holder ID that others see. Use a different ID in each process.
   /// @param in_memory Unless this is `Allow`, an in-memory node is Status::InvalidArgument.
@@ -278,24 +266,33 @@ class ClusterLock final : public detail::SessionLock {
 ///     orchestrator.setDistributedLock(
 ///         std::make_shared<tenure::LockAdapter<IDistributedLock>>(std::move(lock)));
 ///
-/// ThemisDB releases a schedule's lock when the job ends, so a node whose timer fires later would
-/// run the tick again. The adapter therefore keeps a released key from other nodes for a minimum
-/// time after its acquisition, like ShedLock's `lockAtLeastFor`. Meanwhile this node is the holder,
-/// and may acquire the key again. The hold outlasts the adapter and its process, but not the TTL.
+/// ThemisDB starts a job at every poll of the minute that its cron expression matches, and releases
+/// the schedule's lock when the job ends. Every later poll, on any node, would run the tick again.
+/// The adapter therefore *holds* a released key for a while, like ShedLock's `lockAtLeastFor`.
+/// Meanwhile this node is reported as the holder, and no node can acquire the key, not even this
+/// one. The hold outlasts the adapter and its process.
 ///
 /// @tparam Interface Declares the first four methods of DistributedLock as virtual.
 template <class Interface>
 class LockAdapter final : public Interface {
  public:
+  /// Holds each key until 15 s after the end of the minute in which it was acquired, by the wall
+  /// clock. A TTL that would end sooner is rounded up to that time.
   /// @param lock Must not be null.
-  /// @param min_hold Must exceed the skew between the nodes' timers, and should be less than the
-  ///   time between two ticks. With zero, release() frees the key at once.
-  explicit LockAdapter(std::shared_ptr<tenure::DistributedLock> lock,
-                       milliseconds min_hold = milliseconds(30'000))
+  explicit LockAdapter(std::shared_ptr<tenure::DistributedLock> lock) : lock_(std::move(lock)) {}
+
+  /// Holds each key for a fixed time, for a host whose timers fire once for each tick.
+  /// @param lock Must not be null.
+  /// @param min_hold Counts from the acquisition, and ends with the TTL at the latest. It must
+  ///   exceed the skew between the nodes' timers, and be less than the time between two ticks. With
+  ///   zero, release() frees the key at once.
+  LockAdapter(std::shared_ptr<tenure::DistributedLock> lock, milliseconds min_hold)
       : lock_(std::move(lock)), min_hold_(min_hold) {}
 
   bool tryAcquire(const std::string& key, int64_t ttl_ms) override {
-    return lock_->tryAcquireAtLeast(key, ttl_ms, min_hold_);
+    if (min_hold_) return lock_->tryAcquireAtLeast(key, ttl_ms, *min_hold_);
+    const milliseconds hold = detail::hold_of_tick(std::chrono::system_clock::now());
+    return lock_->tryAcquireAtLeast(key, detail::round_up_ttl(ttl_ms, hold), hold);
   }
   void release(const std::string& key) override { lock_->release(key); }
   std::string getHolderNodeId(const std::string& key) const override {
@@ -305,7 +302,7 @@ class LockAdapter final : public Interface {
 
  private:
   std::shared_ptr<tenure::DistributedLock> lock_;
-  milliseconds min_hold_;
+  std::optional<milliseconds> min_hold_;
 };
 
 }  // namespace tenure

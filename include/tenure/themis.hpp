@@ -2,10 +2,11 @@
 /// The maintenance orchestrator API of the ThemisDB database, on top of Tenure's orchestrator. In
 /// ThemisDB's terms, an entry is a schedule's definition, and a job is one run of a schedule.
 ///
-/// This API differs from ThemisDB's in four ways:
+/// This API differs from ThemisDB's in five ways:
 /// - The host chooses schedule IDs.
 /// - Entries and jobs are JSON text with ThemisDB's field names.
 /// - Task types are strings.
+/// - A job waits for its window or for a handler, where ThemisDB skips it.
 /// - Schedules belong to the cluster, so each tick runs once even without setDistributedLock().
 ///
 /// @warning Experimental: this API may change in any release.

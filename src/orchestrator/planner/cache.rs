@@ -39,6 +39,8 @@ pub(crate) struct CachedSchedule {
     /// not start again when their time comes.
     pub early: BTreeMap<String, BTreeSet<i64>>,
     last_runs: BTreeMap<String, u64>,
+    /// See [`ScheduleSummary::nodes`].
+    pub nodes: BTreeMap<String, i64>,
     pub listing: TargetListing,
     pub listing_timer: ListingTimer,
     /// The active runs, sorted by target and ID.
@@ -79,6 +81,7 @@ impl CachedSchedule {
             watermarks: summary.watermarks,
             early: summary.early,
             last_runs: summary.last_runs,
+            nodes: summary.nodes.unwrap_or_default(),
             listing_timer: ListingTimer::new(&summary.listing),
             listing: summary.listing,
             runs,

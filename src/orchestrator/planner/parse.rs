@@ -102,6 +102,9 @@ pub fn schedule(text: impl AsRef<[u8]>) -> Result<Schedule> {
             check_enum_field(field, variants, value)?;
         }
     }
+    if let Some(kind @ Value::String(_)) = fields.get_mut("on_failure") {
+        *kind = json!({"kind": kind});
+    }
     json::from_object(&fields)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::{SessionId, work};
+use crate::base::{CollectTree, SessionId, work};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     Claim, OrchOp, OverlapPolicy, RunScope, Schedule, SkipReason, WindowStatus, Worker, count_early,
@@ -417,10 +417,11 @@ fn targets(cached: &mut CachedSchedule, workers: &[Worker], now_ms: i64) -> Vec<
     let definition = &cached.definition;
     match definition.scope {
         Some(RunScope::EachNode { .. }) => {
-            let mut nodes: BTreeMap<&str, i64> = BTreeMap::new();
-            for worker in workers.iter().filter(|w| w.is_eligible(definition)) {
-                nodes.entry(&worker.name).or_insert(worker.since_ms);
-            }
+            // A node that cannot run the job has ticks too, so that they are recorded as missed.
+            let recorded = cached.nodes.iter().map(|(name, since_ms)| (name.as_str(), *since_ms));
+            let live = workers.iter().filter(|worker| worker.makes_target(definition));
+            let live = live.map(|worker| (worker.name.as_str(), worker.since_ms));
+            let nodes: BTreeMap<&str, i64> = recorded.chain(live).collect_tree();
             let target = |(name, since_ms): (&str, i64)| ScheduleTarget {
                 name: name.to_owned(),
                 allowed_nodes: Some(vec![name.to_owned()]),

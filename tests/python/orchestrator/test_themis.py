@@ -1,4 +1,4 @@
-"""ThemisDB's per-run distributed lock, and why a lock without tick claims is not enough."""
+"""ThemisDB's schedules and per-run lock, and why a lock without tick claims is not enough."""
 
 from __future__ import annotations
 
@@ -257,6 +257,69 @@ def test_cron_expression_implies_the_custom_frequency(node):
     with node.orchestrator() as orch:
         orch.put_themis({"id": "s", "tasks": ["t"], "cron_expression": "30 3 * * *"})
         assert orch.get_themis("s")["cron_expression"] == "30 3 * * *"
+
+
+def test_job_starts_only_in_its_window_and_may_finish_after_it():
+    with tenure.orchestrator.Simulation("2026-01-01T00:30:00+00:00") as sim:
+        orch, seen = sim.orchestrator(), []
+
+        @orch.task("compact")
+        def compact(task):
+            seen.append(f"{sim.now:%d %H:%M}")
+            seen.append(task.wait_cancelled(600))
+
+        orch.task("verify")(lambda task: seen.append(f"{sim.now:%d %H:%M}"))
+        ticks = {"frequency": "custom", "cron_expression": "55 1,5,6 * * * *"}
+        orch.put_themis(entry("s", tasks=["compact", "verify"], enforce_window=True, **ticks))
+        sim.run(days=1)
+        assert seen == ["01 05:55", False, "01 06:05"]
+
+
+@pytest.mark.parametrize(("halt", "expected"), [(False, ["flush", "compact"]), (True, ["flush"])])
+def test_dependency_only_orders_the_tasks(halt, expected):
+    with tenure.orchestrator.Simulation("2026-01-01T00:00:00+00:00") as sim:
+        orch, ran = sim.orchestrator(), []
+
+        @orch.task("flush")
+        def flush(task):
+            ran.append(task.kind)
+            raise RuntimeError("disk full")
+
+        orch.task("compact")(lambda task: ran.append(task.kind))
+        order = [{"task_type": "compact", "depends_on": ["flush"]}]
+        tasks = {"tasks": ["compact", "flush"], "task_dependencies": order}
+        orch.put_themis(entry("s", halt_on_task_failure=halt, **tasks))
+        sim.run(days=1)
+        assert (ran, orch.get_themis("s")["last_run_state"]) == (expected, "failed")
+
+
+def test_task_that_is_listed_twice_runs_twice():
+    with tenure.orchestrator.Simulation("2026-01-01T00:00:00+00:00") as sim:
+        orch, ran, tasks = sim.orchestrator(), [], ["flush", "compact", "flush"]
+        for kind in set(tasks):
+            orch.task(kind)(lambda task: ran.append(task.kind))
+        orch.put_themis(entry("s", tasks=tasks))
+        sim.run(days=1)
+        assert ran == orch.get_themis("s")["tasks"] == tasks
+
+
+def test_missed_tick_does_not_run_later():
+    with tenure.orchestrator.Simulation("2026-01-01T00:00:00+00:00") as sim:
+        orch, ran = sim.orchestrator(), []
+        orch.put_themis(entry("s"))
+        sim.run(hours=2, minutes=2)
+        orch.task("compact")(lambda task: ran.append(f"{sim.now:%d %H:%M}"))
+        sim.run(days=1)
+        assert ran == ["02 02:00"]
+
+
+def test_schedule_that_themis_cannot_express_is_exported_with_the_reason(node):
+    with node.orchestrator(drive=False) as orch:
+        orch.schedule("s", "purge", every=60, misfire="skip")
+        orch.patch_themis("s", enabled=False)
+        exported = orch.get_themis("s")
+        assert (exported["enabled"], exported["cron_expression"]) == (False, "")
+        assert exported["differences"] == ["every_ms: ThemisDB has no fixed intervals"]
 
 
 def test_patch_keeps_what_the_format_of_themis_lacks(node):
