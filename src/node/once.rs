@@ -5,18 +5,23 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use serde::Serialize;
 
 use super::Node;
 use super::convert::unexpected;
+use super::eviction::read_last_issued;
 use super::granter::serialize_key;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result, Status, Token};
+use crate::base::time::millis;
+use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
-use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome, check_tick};
+use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, JobResult, Op, Outcome, check_tick};
 
+/// How far a clock may be ahead before it counts as wrong.
+pub(super) const AHEAD_MAX: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of in-doubt claims that a node remembers.
 const IN_DOUBT_CLAIMS_MAX: usize = 1_024;
 
@@ -34,6 +39,8 @@ pub struct JobTick {
     pub node: String,
     /// Time since the claim on the ledger clock, in ms.
     pub age_ms: u64,
+    /// The latest result that `tenure once` has recorded, which may be that of an earlier tick.
+    pub result: Option<JobResult>,
 }
 
 /// Nonces (random request IDs) of claims whose responses were lost, by job and tick. Such a claim
@@ -72,7 +79,8 @@ impl Node {
     ///   claimed, and the error carries no token.
     /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than one day in the
     ///   future. The tick is checked against this node's clock and, on a client, against the
-    ///   connected member's clock.
+    ///   connected member's clock. Also if both the tick and this node's clock are over five
+    ///   minutes ahead of cluster time.
     /// - [`Status::Limit`] if the ledger already has 16384 jobs. Jobs that have not been claimed
     ///   for 30 days are discarded.
     /// - [`Status::Unsupported`] on a lock service.
@@ -85,6 +93,8 @@ impl Node {
         let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
         check_tick(tick_ms, now_ms, "this node")?;
         let session = self.0.session.ready()?;
+        #[cfg(feature = "cluster")]
+        super::claim_clock::check(&context.engine, session, tick_ms, now_ms)?;
         let in_doubt = &self.0.in_doubt_claims;
         let earlier = in_doubt.take(&job, tick_ms);
         let nonce = earlier.unwrap_or_else(|| context.nonce());
@@ -111,11 +121,12 @@ impl Node {
                 Err(Error::new(Status::Exists, message))
             }
             ClaimOutcome::Taken { tick_ms: last_ms, token } => {
-                if check_tick(last_ms, now_ms, "this node").is_err() {
+                let ahead_ms = last_ms.saturating_sub(now_ms.max(tick_ms));
+                if ahead_ms > AHEAD_MAX.as_millis() as i64 {
                     tracing::warn!(
                         %job,
                         last_ms,
-                        "the last claimed tick is more than a day ahead because a clock was \
+                        "the last claimed tick is in the future, perhaps because a clock was \
                          wrong; to run the job before that tick, rename the job"
                     );
                 }
@@ -125,7 +136,32 @@ impl Node {
                 );
                 Err(Error::new(Status::Exists, message).with_token(token.0))
             }
+            ClaimOutcome::Finished => {
+                Err(unexpected(Outcome::Component(ComponentOutcome::Claims(outcome))))
+            }
         }
+    }
+
+    /// Records how the program of the claim with `token` has ended, for [`Node::job_ticks`]. Does
+    /// nothing until an upgrade is finished, because it would rule out a downgrade.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn finish_job(
+        &self,
+        job: &[u8],
+        token: Token,
+        exit_status: u8,
+        duration: Duration,
+    ) -> Result<()> {
+        self.0.context.check()?;
+        let (engine, job) = (&self.0.context.engine, Key::for_host(job)?);
+        let op =
+            Op::from(ClaimOp::Finish { job, token, exit_status, duration_ms: millis(duration) });
+        if read_last_issued(engine)?.is_some_and(|last| last.level >= op.feature_level()) {
+            engine.execute_op(SessionId(0), op)?;
+        }
+        Ok(())
     }
 
     /// Lists the last claimed tick of up to `limit` jobs whose names start with `prefix`, sorted by
@@ -142,6 +178,7 @@ impl Node {
             token: claim.token,
             node: claim.node,
             age_ms: claim.age_ms,
+            result: claim.result,
         };
         Ok(claims.into_iter().map(tick).collect())
     }

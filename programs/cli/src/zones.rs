@@ -18,6 +18,8 @@ const LOCAL_TIME: &str = "/etc/localtime";
 const ZONE_DIRECTORY: &str = "/usr/share/zoneinfo";
 /// How far ahead the status looks for a disagreement. It covers both changes of a year.
 const OUTLOOK_HOURS: i64 = 366 * 24;
+/// How long after a matching time a start may still be cron's.
+pub const CRON_DELAY_MS: i64 = 5 * 60_000;
 
 /// A time zone in which cron may be reading the crontab.
 pub struct MachineZone {
@@ -38,11 +40,29 @@ pub fn machine_zones() -> Result<Vec<MachineZone>> {
     Ok(selected.chain([LOCAL_TIME]).map(|zone| MachineZone::read(zone, &directory)).collect())
 }
 
-/// Returns the name of the zone that applies to a cron expression without `--zone`.
-pub fn default_name(zones: &[MachineZone]) -> Result<&str> {
-    let Some(zone) = zones.first() else { return Ok("UTC") };
+/// Returns the names of the zones that may apply to `cron` without `--zone`. There is at least one,
+/// and the same tick is due in all of them.
+///
+/// Cron evidently uses a zone in which the expression matches closest to `now`. If it matches in
+/// none within [`CRON_DELAY_MS`], then the first zone applies.
+pub fn default_names<'a>(
+    zones: &'a [MachineZone],
+    cron: &str,
+    now: Timestamp,
+) -> Result<Vec<&'a str>> {
+    let now_ms = now.as_millisecond();
+    let ticks = Vec::from_iter(zones.iter().filter_map(|zone| {
+        let name = zone.name.as_deref()?;
+        let tick_ms = Calendar::of_job(cron, name, 0).ok()?.due(now_ms)?;
+        (now_ms - tick_ms < CRON_DELAY_MS).then_some((name, tick_ms))
+    }));
+    if let Some((_, closest_ms)) = ticks.iter().min_by_key(|(_, ms)| ms.abs_diff(now_ms)) {
+        let closest = ticks.iter().filter(|(_, ms)| ms == closest_ms);
+        return Ok(closest.map(|(name, _)| *name).collect());
+    }
+    let Some(zone) = zones.first() else { return Ok(vec!["UTC"]) };
     // Do not guess: machines that use different zones would run the job twice.
-    zone.name.as_deref().ok_or_else(|| {
+    zone.name.as_deref().map(|name| vec![name]).ok_or_else(|| {
         let file = &zone.setting;
         Error::usage(format!("cannot determine the time zone name from {file}; pass --zone"))
     })
@@ -170,6 +190,26 @@ mod tests {
                 && machine.stray_start(cron, "Asia/Tokyo", tick_ms, now).is_some()
         };
         (0..24).filter(is_stray).collect()
+    }
+
+    #[test]
+    fn default_zone_is_the_one_in_which_cron_has_started_the_job() {
+        let (variable, machine) = ("Asia/Kathmandu", "Europe/Berlin");
+        let zones = [variable, machine].map(|name| MachineZone::read(name, ZONE_DIRECTORY));
+        for (cron, now, expected) in [
+            ("0 3 * * *", "03:00:01+05:45", vec![variable]),
+            ("0 3 * * *", "03:00:01+01:00", vec![machine]),
+            ("0 3 * * *", "02:59:40+01:00", vec![machine]),
+            ("0 3 * * *", "03:04:59+01:00", vec![machine]),
+            ("0 3 * * *", "03:05:00+01:00", vec![variable]),
+            ("*/2 * * * *", "03:00:20+01:00", vec![machine]),
+            ("*/2 * * * *", "03:00:20+05:45", vec![variable]),
+            ("* * * * *", "03:00:01+01:00", vec![variable, machine]),
+        ] {
+            let start = format!("2026-03-01T{now}").parse().unwrap();
+            let names = default_names(&zones, cron, start).ok();
+            assert_eq!(names, Some(expected), "{cron} at {now}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ mod state;
 mod tests;
 
 pub(crate) use op::check_tick;
-pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
+pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery, JobResult};
 #[cfg(test)]
 pub(super) use state::ClaimImage;
 pub use state::Claims;

@@ -42,6 +42,43 @@ pub enum ClaimOp {
         #[cbor(n(2), with = "tagged::adapted")]
         nonce: u128,
     },
+    /// Records how the program of a recent claim has ended, unless a later claim has a result.
+    #[n(1)]
+    Finish {
+        /// The job name.
+        #[n(0)]
+        job: Key,
+        /// The claim's fencing token.
+        #[n(1)]
+        token: Token,
+        /// See [`JobResult::exit_status`].
+        #[n(2)]
+        exit_status: u8,
+        /// See [`JobResult::duration_ms`].
+        #[n(3)]
+        duration_ms: u64,
+    },
+}
+
+impl ClaimOp {
+    pub(crate) fn job(&self) -> &Key {
+        let (ClaimOp::Claim { job, .. } | ClaimOp::Finish { job, .. }) = self;
+        job
+    }
+}
+
+/// How the program of a claimed tick has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
+pub struct JobResult {
+    /// The tick, in ms since the Unix epoch.
+    #[n(0)]
+    pub tick_ms: i64,
+    /// The exit status, as a shell reports it.
+    #[n(1)]
+    pub exit_status: u8,
+    /// How long the program ran, in ms.
+    #[n(2)]
+    pub duration_ms: u64,
 }
 
 /// The outcome of a [`ClaimOp`].
@@ -72,6 +109,9 @@ pub enum ClaimOutcome {
         #[n(0)]
         restored_ms: i64,
     },
+    /// The result has been recorded, or is outdated.
+    #[n(3)]
+    Finished,
 }
 
 /// Lists the last claim of each job, sorted by job name.
@@ -114,4 +154,7 @@ pub struct ClaimInfo {
     /// Time since the claim, in ms on the ledger clock.
     #[n(4)]
     pub age_ms: u64,
+    /// The latest result, which may be that of an earlier claim.
+    #[cbor(n(5), decode_with = "tagged::optional")]
+    pub result: Option<JobResult>,
 }

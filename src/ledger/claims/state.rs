@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{Key, Result, Token};
+use crate::base::{FeatureLevel, Key, Result, Token};
 
 use super::super::acl::Item;
 use super::super::component::{Component, ComponentContext, QueryContext};
@@ -14,7 +14,8 @@ use super::super::parts::split;
 use super::super::reads::page_rows;
 use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
-use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
+use super::super::schedules::RUN_RECORDS;
+use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery, JobResult};
 
 /// Maximum number of jobs in the ledger.
 pub(in crate::ledger) const JOBS_MAX: u64 = 16_384;
@@ -58,6 +59,21 @@ pub struct JobRecord {
     /// Whether the job no longer counts against a quota, and may be evicted.
     #[n(4)]
     is_retired: bool,
+    /// The result of the latest claim that has one.
+    #[cbor(n(5), decode_with = "tagged::optional")]
+    result: Option<JobResult>,
+}
+
+impl JobRecord {
+    fn finish(&mut self, token: Token, exit_status: u8, duration_ms: u64) {
+        let mut claims = std::iter::once(&self.last).chain(&self.earlier);
+        let Some(&TickClaim { tick_ms, .. }) = claims.find(|claim| claim.token == token) else {
+            return;
+        };
+        if self.result.as_ref().is_none_or(|known| known.tick_ms < tick_ms) {
+            self.result = Some(JobResult { tick_ms, exit_status, duration_ms });
+        }
+    }
 }
 
 /// The recent claims of all jobs.
@@ -79,6 +95,7 @@ impl Claims {
             token: record.last.token,
             node: record.node.clone(),
             age_ms: now.saturating_sub(record.at),
+            result: record.result.clone(),
         };
         range.scan(&self.jobs).take(limit).map(info).collect()
     }
@@ -146,8 +163,15 @@ impl Component for Claims {
         false
     }
 
-    fn cost(&self, ClaimOp::Claim { job, .. }: &ClaimOp) -> Duration {
-        row_cost(job) + RETIREMENT_COST * self.by_age.len().min(RETIREMENTS_PER_CLAIM) as u32
+    fn feature_level(op: &ClaimOp) -> FeatureLevel {
+        match op {
+            ClaimOp::Claim { .. } => FeatureLevel::FIRST,
+            ClaimOp::Finish { .. } => RUN_RECORDS,
+        }
+    }
+
+    fn cost(&self, op: &ClaimOp) -> Duration {
+        row_cost(op.job()) + RETIREMENT_COST * self.by_age.len().min(RETIREMENTS_PER_CLAIM) as u32
     }
 
     fn apply(
@@ -155,14 +179,22 @@ impl Component for Claims {
         op: &ClaimOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<ClaimOutcome, Rejection> {
-        let ClaimOp::Claim { job, tick_ms, nonce } = op;
+        let (job, tick_ms, nonce) = match op {
+            ClaimOp::Claim { job, tick_ms, nonce } => (job, tick_ms, nonce),
+            ClaimOp::Finish { job, token, exit_status, duration_ms } => {
+                if let Some(record) = self.jobs.get_mut(job) {
+                    record.finish(*token, *exit_status, *duration_ms);
+                }
+                return Ok(ClaimOutcome::Finished);
+            }
+        };
         if let Some(restored_ms) =
             cx.common.floors.tick_ms.filter(|restored_ms| tick_ms <= restored_ms)
         {
             return Ok(ClaimOutcome::BeforeRestore { restored_ms });
         }
         self.retire_old_jobs(cx);
-        let mut earlier = Vec::new();
+        let (mut earlier, mut result) = (Vec::new(), None);
         if let Some(record) = self.jobs.get_mut(job) {
             let is_same_claim =
                 |claim: &&TickClaim| (claim.tick_ms, claim.nonce) == (*tick_ms, *nonce);
@@ -180,7 +212,7 @@ impl Component for Claims {
             }
             let index = if record.is_retired { &mut self.retired } else { &mut self.by_age };
             index.remove(&(record.at, job.clone()));
-            earlier = std::mem::take(&mut record.earlier);
+            (earlier, result) = (std::mem::take(&mut record.earlier), record.result.take());
             earlier.push(record.last);
             earlier.drain(..(earlier.len() + 1).saturating_sub(RETAINED_CLAIMS));
         } else {
@@ -195,8 +227,8 @@ impl Component for Claims {
         let last = TickClaim { tick_ms: *tick_ms, token, nonce: *nonce };
         let node = cx.requester.as_ref().map_or_else(String::new, |(_, name)| name.clone());
         self.by_age.insert((cx.now, job.clone()));
-        self.jobs
-            .insert(job.clone(), JobRecord { last, earlier, node, at: cx.now, is_retired: false });
+        let record = JobRecord { last, earlier, node, at: cx.now, is_retired: false, result };
+        self.jobs.insert(job.clone(), record);
         Ok(ClaimOutcome::Claimed { token })
     }
 

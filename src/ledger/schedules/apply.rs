@@ -1,10 +1,8 @@
 //! Applies the operations of the orchestrator (the job scheduler). The result is deterministic: it
 //! depends only on the state, the ledger clock and the operation.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::tagged::zero_as_none;
 use crate::base::text::truncated;
 use crate::base::{Key, Token};
 use crate::ledger::Decision;
@@ -14,14 +12,12 @@ use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::cost::Work;
-use super::listing::TargetListing;
 use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome};
-use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, is_name};
+use super::schedule::{OverlapPolicy, Schedule, is_name};
 use super::state::{
     BUDGET_NAMES_MAX, HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState,
-    SCHEDULES_MAX, ScheduleEntry, TOMBSTONES_MAX, encoded_size,
 };
-use super::tasks::{TaskRecord, carry_over, unsuccessful_tasks};
+use super::tasks::{TaskRecord, unsuccessful_tasks};
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
 pub fn truncate_message(text: &str) -> String {
@@ -39,6 +35,12 @@ impl OrchestratorState {
         if self.update_cluster_time(cx) {
             self.start_backlog(cx);
         }
+        if let Some((attempt, report)) = op.report() {
+            // An outcome that may requeue the run leaves its report in that run.
+            let is_last = matches!(op, OrchOp::Finish { end, .. }
+                if !matches!(RunState::from_outcome(*end), RunState::Due | RunState::Lost));
+            self.record_report(attempt, report, is_last, cx);
+        }
         let outcome = match op {
             OrchOp::Define { schedule, expected, now_ms } => {
                 self.define(schedule, *expected, *now_ms, cx)
@@ -52,15 +54,15 @@ impl OrchestratorState {
                 OrchOutcome::Done
             }
             OrchOp::Claim(claim) => self.claim(claim, cx),
-            OrchOp::Skip { .. } => self.skip(op),
+            OrchOp::Skip { .. } => self.skip(op, cx),
             OrchOp::Trigger { .. } => self.trigger(op, cx),
             OrchOp::Assign { run, revision, worker, now_ms, window } => {
                 self.assign(*run, (*revision, *window), *worker, *now_ms, cx)
             }
-            OrchOp::Renew { run, token, progress, has_started } => {
+            OrchOp::Renew { run, token, progress, has_started, .. } => {
                 self.renew(*run, *token, *progress, *has_started, cx)
             }
-            OrchOp::FinishTask { run, token, task, ok } => {
+            OrchOp::FinishTask { run, token, task, ok, .. } => {
                 self.with_task(*run, *token, *task, cx, |record| record.ended = Some(*ok))
             }
             OrchOp::Checkpoint { run, token, task, data, number } => {
@@ -75,7 +77,7 @@ impl OrchestratorState {
                     })
                 }
             }
-            OrchOp::Finish { run, token, end, message, now_ms } => {
+            OrchOp::Finish { run, token, end, message, now_ms, .. } => {
                 self.finish(*run, *token, *end, message, *now_ms, cx)
             }
             OrchOp::Cancel { run, reason, now_ms } => {
@@ -91,7 +93,7 @@ impl OrchestratorState {
             OrchOp::Unpause { schedule } => self.set_pause(schedule.as_deref(), None),
             OrchOp::Budget { name, limit } => self.set_budget(name, *limit),
             OrchOp::Time { now_ms } => self.report_clock(*now_ms, cx),
-            OrchOp::Reset { schedule } => self.reset(schedule.as_deref()),
+            OrchOp::Reset { schedule } => self.reset(schedule.as_deref(), cx.common.level),
             OrchOp::RequestTargets { schedule } => self.request_targets(schedule, cx),
             OrchOp::ListTargets { schedule, targets } => {
                 self.record_listing(schedule, Ok(targets), cx)
@@ -115,185 +117,6 @@ impl OrchestratorState {
         }
         self.debug_check();
         outcome
-    }
-
-    // ---- schedules -----------------------------------------------------------------------------
-
-    fn define(
-        &mut self,
-        schedule: &Schedule,
-        expected: Option<u64>,
-        now_ms: i64,
-        cx: &mut ComponentContext<'_>,
-    ) -> OrchOutcome {
-        if schedule.check().is_err() {
-            return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
-        }
-        let existing = self.schedules.get(&schedule.id);
-        let current = existing.map(|entry| entry.revision);
-        if is_stale(expected, current) {
-            return OrchOutcome::StaleRevision { current };
-        }
-        if let Some(entry) = existing.filter(|entry| *entry.definition == *schedule) {
-            return OrchOutcome::Written { revision: entry.revision };
-        }
-        if existing.is_none() && self.schedules.len() as u64 >= SCHEDULES_MAX {
-            return OrchOutcome::Limit { max: SCHEDULES_MAX };
-        }
-        let before = existing.map_or(0, |e| encoded_size(&e.definition));
-        let after = encoded_size(schedule);
-        if after > before && !self.has_capacity(after - before) {
-            return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
-        }
-        self.definition_bytes = self.definition_bytes - before + after;
-        let now_ms = self.correct_skew(now_ms).max(self.nominal_ms);
-        // Revisions come from one global counter, so a recreated schedule never reuses a revision.
-        self.last_revision += 1;
-        let (revision, definition) = (self.last_revision, Arc::new(schedule.clone()));
-        match self.schedules.get_mut(&schedule.id) {
-            Some(entry) => {
-                // If the tick times have changed or the schedule is re-enabled, restart the
-                // schedule from now, so that it does not catch up on earlier ticks. The watermarks
-                // stay, because cluster time may step back below ticks that have started.
-                if calendar(&entry.definition) != calendar(schedule)
-                    || (schedule.enabled && !entry.definition.enabled)
-                {
-                    entry.created_ms = now_ms;
-                }
-                let has_new_scope = !has_same_scope(&entry.definition, schedule);
-                (entry.definition, entry.revision, entry.updated_ms) =
-                    (definition, revision, now_ms);
-                if has_new_scope {
-                    // The new targets have no watermarks, and would repeat the latest tick.
-                    let watermark = entry.watermarks.values().copied().max();
-                    if let Some(processed_ms) = watermark.max(entry.forgotten_ms) {
-                        entry.created_ms = entry.created_ms.max(processed_ms.min(now_ms));
-                    }
-                    entry.targets.clear();
-                    entry.buffer.clear();
-                    self.clear_listing(&schedule.id, cx);
-                }
-            }
-            None => {
-                let entry = ScheduleEntry {
-                    definition,
-                    revision,
-                    created_ms: now_ms,
-                    updated_ms: now_ms,
-                    paused: None,
-                    watermarks: BTreeMap::new(),
-                    buffer: VecDeque::new(),
-                    // The runs of a removed schedule with this ID may still be stopping. The new
-                    // runs must not overlap with them.
-                    active: self.stopping.remove(&schedule.id).unwrap_or_default(),
-                    history: VecDeque::new(),
-                    tick_failures: (0, 0),
-                    changed: 0,
-                    targets: BTreeMap::new(),
-                    resumed_ms: None,
-                    forgotten_ms: None,
-                    is_history_truncated: false,
-                    listing: TargetListing::default(),
-                };
-                self.schedules.insert(schedule.id.clone(), entry);
-            }
-        }
-        let entry = &self.schedules[&schedule.id];
-        for run in entry.active.iter().filter_map(|id| self.runs.get(id)) {
-            match run.assignment() {
-                // Its worker applies the new throttles.
-                Some((worker, _)) => cx.wake(worker),
-                None => _ = self.backlog.runs.insert(run.id),
-            }
-        }
-        let excluded = self.excluded_nodes(entry, entry.targets.keys());
-        self.forget_nodes(&schedule.id, &excluded);
-        self.touch(&schedule.id);
-        OrchOutcome::Written { revision }
-    }
-
-    /// Brings an unassigned run up to date with what has happened to its schedule or its node.
-    pub(super) fn review_run(&mut self, id: u64, cx: &mut ComponentContext<'_>) {
-        match self.runs.get(&id).map(|run| run.state) {
-            Some(RunState::Cancelling) => {
-                self.finish_run(id, RunState::Cancelled, "", self.cluster_time_ms, cx);
-            }
-            _ => self.update_definition(id, cx),
-        }
-    }
-
-    /// Gives a waiting run its schedule's current definition, because no worker may be left that
-    /// can execute the old one. Ends the run if it cannot continue under that definition.
-    fn update_definition(&mut self, id: u64, cx: &mut ComponentContext<'_>) {
-        let Some(run) = self.runs.get_mut(&id) else { return };
-        let Some(entry) = self.schedules.get(&run.schedule) else { return };
-        let definition = &entry.definition;
-        if run.definition == *definition {
-            return;
-        }
-        let before = run.definition_bytes();
-        let after = before - encoded_size(&run.definition) + encoded_size(definition);
-        let total = self.definition_bytes - before + after;
-        let is_too_large = after > before && total > DEFINITION_BYTES_MAX;
-        let reason = match carry_over(&run.definition, &run.tasks, definition) {
-            _ if !has_same_scope(&run.definition, definition) => {
-                // No run of this target will succeed, and end the problem.
-                run.is_cancelled_by_operator = true;
-                "has another scope"
-            }
-            None => "lacks a task that has succeeded, and might repeat it under another name",
-            Some(_) if run.lost > definition.lost_retries() => "allows no further attempt",
-            Some(_) if is_too_large || cx.resize_charge(Item::Run(id), after).is_err() => {
-                "exceeds the size limit or the quota of schedules and runs"
-            }
-            Some(tasks) => {
-                (run.definition, run.tasks) = (definition.clone(), tasks);
-                self.definition_bytes = total;
-                return;
-            }
-        };
-        let message = format!("the schedule's new definition {reason}");
-        self.finish_run(id, RunState::Cancelled, &message, self.cluster_time_ms, cx);
-    }
-
-    fn remove(
-        &mut self,
-        id: &str,
-        expected: Option<u64>,
-        cx: &mut ComponentContext<'_>,
-    ) -> OrchOutcome {
-        let current = self.schedules.get(id).map(|entry| entry.revision);
-        if is_stale(expected, current) {
-            return OrchOutcome::StaleRevision { current };
-        }
-        self.clear_listing(id, cx);
-        let Some(entry) = self.schedules.remove(id) else { return OrchOutcome::NotFound };
-        self.early.remove(id);
-        self.changes.remove(&entry.changed);
-        self.definition_bytes -= encoded_size(&entry.definition);
-        for run in entry.history.iter().filter_map(|record| record.run) {
-            self.finished.remove(&run);
-        }
-        let mut stopping = entry.active;
-        stopping.retain(|run| {
-            let Some(run) = self.runs.get_mut(run) else { return false };
-            run.withdraw("the schedule was removed");
-            // An assigned run outlives its schedule until its handlers have stopped.
-            match run.assignment() {
-                Some((worker, _)) => cx.wake(worker),
-                None => _ = self.backlog.runs.insert(run.id),
-            }
-            run.is_assigned()
-        });
-        if !stopping.is_empty() {
-            self.stopping.insert(id.to_owned(), stopping);
-        }
-        self.version += 1;
-        self.removed.insert(self.version, id.to_owned());
-        if self.removed.len() > TOMBSTONES_MAX {
-            self.removed.pop_first();
-        }
-        OrchOutcome::Done
     }
 
     fn set_pause(&mut self, schedule: Option<&str>, pause: Option<Pause>) -> OrchOutcome {
@@ -527,10 +350,12 @@ impl OrchestratorState {
         );
         self.update_history_digest(&schedule, &target, words);
         self.touch(&schedule);
-        if self.schedules.get(&schedule).is_some_and(|entry| self.excludes_node(entry, &target)) {
+        let entry = self.schedules.get(&schedule);
+        if entry.is_some_and(|entry| self.excludes_node(entry, &target, cx.common.level)) {
             self.forget_nodes(&schedule, &BTreeSet::from([target]));
         }
         self.review_run(run, cx);
+        self.merge_deliveries(&schedule, cx);
     }
 
     /// Finishes a run: moves it to the history and creates a run for the next buffered tick.
@@ -561,8 +386,9 @@ impl OrchestratorState {
             Some(worker) => cx.wake(worker),
             None => cx.wake_driver(),
         }
+        let (entry, level) = (self.schedules.get(&r.schedule), cx.common.level);
         let is_excused = (state == RunState::Cancelled && r.is_cancelled_by_operator)
-            || self.schedules.get(&r.schedule).is_some_and(|e| self.excludes_node(e, &r.target));
+            || entry.is_some_and(|entry| self.excludes_node(entry, &r.target, level));
         let is_cut_off = state == RunState::Cancelled && !is_excused;
         // The handler knows only that it was cancelled, not why.
         let was_asked_to_stop = state == RunState::Cancelled && r.state == RunState::Cancelling;
@@ -582,6 +408,7 @@ impl OrchestratorState {
         let tasks =
             if has_started { unsuccessful_tasks(&r.definition, &r.tasks) } else { BTreeMap::new() };
         let record = HistoryRecord {
+            task_details: r.task_details(),
             run: Some(run),
             target: r.target.clone(),
             tick_ms: r.tick_ms,
@@ -597,13 +424,19 @@ impl OrchestratorState {
             tasks,
         };
         // A waiting run of a removed schedule is no part of a later schedule with the same ID.
-        if !self.schedules.get(&r.schedule).is_some_and(|entry| entry.active.contains(&run)) {
+        let Some(entry) = entry.filter(|entry| entry.active.contains(&run)) else {
             self.count_result(&r.schedule, &record);
             self.version += 1;
             return;
+        };
+        let is_in_pause = self.is_missed_in_pause(entry, &record);
+        if !is_excused && !is_in_pause {
+            self.record_result(&r.schedule, &record, level);
         }
-        if !is_excused {
-            self.record_result(&r.schedule, &record);
+        // A run whose node is forgotten leaves no problem, but it has still failed.
+        let has_failed = !matches!(state, RunState::Succeeded | RunState::Skipped);
+        if has_failed && !r.is_cancelled_by_operator && !is_in_pause {
+            self.deliver_failure(&r.schedule, &record, cx);
         }
         self.add_to_history(&r.schedule, record);
         if let Some(entry) = self.schedules.get_mut(&r.schedule) {
@@ -662,6 +495,8 @@ impl OrchestratorState {
             skipped_ticks: 0,
             is_cancelled_by_operator: false,
             client: None,
+            report_number: None,
+            failure: None,
         };
         let bytes = run.definition_bytes();
         self.definition_bytes += bytes;
@@ -715,22 +550,4 @@ impl OrchestratorState {
     pub(super) fn max_active_runs(definition: &Schedule) -> u32 {
         if let OverlapPolicy::Allow(n) = definition.overlap { n } else { 1 }
     }
-}
-
-/// Returns whether a schedule's revision differs from the `expected` of [`OrchOp::Define`].
-fn is_stale(expected: Option<u64>, current: Option<u64>) -> bool {
-    expected.is_some_and(|expected| zero_as_none::from_raw(expected) != current)
-}
-
-/// Returns the parts of a definition that determine the ticks.
-fn calendar(
-    s: &Schedule,
-) -> (&str, u64, i64, &str, super::schedule::GapPolicy, super::schedule::FoldPolicy) {
-    (&s.cron, s.every_ms, s.anchor_ms, &s.zone, s.gap, s.fold)
-}
-
-/// Returns whether two definitions have the same kind of targets.
-fn has_same_scope(a: &Schedule, b: &Schedule) -> bool {
-    let kind = |schedule: &Schedule| schedule.scope.as_ref().map(std::mem::discriminant);
-    kind(a) == kind(b)
 }

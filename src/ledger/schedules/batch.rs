@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::base::tagged::zero_as_none;
 
 use super::cost::Work;
+use super::failures::{owner_of_failure_schedule, written_sizes};
 use super::op::OrchOp;
 use super::schedule::DEFINITION_BYTES_MAX;
 use super::state::{OrchestratorState, SCHEDULES_MAX, encoded_size};
@@ -36,7 +37,7 @@ pub(in crate::ledger) enum ScheduleRejection {
 pub(in crate::ledger) struct ScheduleValidator<'a> {
     state: &'a OrchestratorState,
     /// Encoded size of each schedule changed so far in the batch; `None` if it was removed.
-    changed: BTreeMap<&'a str, Option<u64>>,
+    changed: BTreeMap<String, Option<u64>>,
     schedules: u64,
     bytes: u64,
     work: Work,
@@ -59,17 +60,16 @@ impl<'a> ScheduleValidator<'a> {
         op: &'a OrchOp,
         exists: bool,
     ) -> Result<(), ScheduleRejection> {
-        let (id, expected, after) = match op {
+        let (id, expected, new) = match op {
             OrchOp::Define { schedule, expected, .. } => {
                 schedule.check().map_err(|_| ScheduleRejection::Invalid)?;
-                (schedule.id.as_str(), *expected, Some(encoded_size(schedule)))
+                (schedule.id.as_str(), *expected, Some(&**schedule))
             }
             OrchOp::Remove { schedule, expected } => (schedule.as_str(), *expected, None),
             _ => return Err(ScheduleRejection::Invalid),
         };
         let existing = self.state.schedules.get(id);
-        let stored = || existing.map(|entry| encoded_size(&entry.definition));
-        let before = self.changed.get(id).copied().unwrap_or_else(stored);
+        let before = self.size_of(id);
         match (before, exists) {
             (Some(_), false) => return Err(ScheduleRejection::Exists),
             (None, true) => return Err(ScheduleRejection::NotFound),
@@ -84,13 +84,19 @@ impl<'a> ScheduleValidator<'a> {
         if expected.is_some_and(|expected| !is_known || expected != revision) {
             return Err(ScheduleRejection::Changed { revision });
         }
-        let (old, new) = (before.unwrap_or(0), after.unwrap_or(0));
-        let bytes = self.bytes.saturating_sub(old) + new;
-        if new > old && bytes > DEFINITION_BYTES_MAX {
+        if before.is_some() && owner_of_failure_schedule(id).is_some() {
+            return Err(ScheduleRejection::Invalid);
+        }
+        let (written, mut bytes, mut schedules) =
+            (written_sizes(id, new), self.bytes, self.schedules);
+        for (id, after) in &written {
+            let before = self.size_of(id);
+            bytes = (bytes + after.unwrap_or(0)).saturating_sub(before.unwrap_or(0));
+            schedules = (schedules + u64::from(after.is_some())) - u64::from(before.is_some());
+        }
+        if bytes > self.bytes.max(DEFINITION_BYTES_MAX) {
             return Err(ScheduleRejection::Full { max: DEFINITION_BYTES_MAX });
         }
-        let schedules = self.schedules + u64::from(after.is_some());
-        let schedules = schedules.saturating_sub(u64::from(before.is_some()));
         if schedules > SCHEDULES_MAX {
             return Err(ScheduleRejection::Full { max: SCHEDULES_MAX });
         }
@@ -99,7 +105,13 @@ impl<'a> ScheduleValidator<'a> {
             return Err(ScheduleRejection::TooLarge);
         }
         (self.bytes, self.schedules, self.work) = (bytes, schedules, work);
-        self.changed.insert(id, after);
+        self.changed.extend(written);
         Ok(())
+    }
+
+    /// Returns the encoded size of a schedule after the changes so far, if it exists then.
+    fn size_of(&self, id: &str) -> Option<u64> {
+        let stored = || self.state.schedule(id).map(|entry| encoded_size(&entry.definition));
+        self.changed.get(id).copied().unwrap_or_else(stored)
     }
 }

@@ -1,13 +1,13 @@
 //! Validates the operations of the orchestrator (the job scheduler) before they enter the Raft log.
 
-use crate::base::Result;
+use crate::base::{Error, Result};
 
 use super::super::bounds::{
     CRON_MAX, KINDS_MAX, LABELS_MAX, RETRY_ON_MAX, TEXT_MAX, check_bytes, check_count,
 };
 use super::listing::LISTED_NODES_MAX;
-use super::op::{CHECKPOINT_MAX, OrchOp};
-use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
+use super::op::{CHECKPOINT_MAX, MESSAGE_MAX, OrchOp};
+use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX, Task};
 use super::targets::TARGET_RECORDS_MAX;
 use super::workers::WorkerSpec;
 
@@ -23,6 +23,8 @@ impl Schedule {
     /// [`crate::base::Status::InvalidArgument`], naming the field.
     pub fn validate(&self) -> Result<()> {
         check_sizes(self)?;
+        let in_on_failure = |error: Error| Error::invalid("on_failure", error.message());
+        self.on_failure.iter().try_for_each(check_task_sizes).map_err(in_on_failure)?;
         self.check()?;
         #[cfg(feature = "cluster")]
         super::calendar::Calendar::new_strict(self)?;
@@ -30,21 +32,21 @@ impl Schedule {
     }
 }
 
+fn check_task_sizes(task: &Task) -> Result<()> {
+    names("tasks", [&task.name, &task.kind])?;
+    check_count("after", task.after.len(), TASKS_MAX)?;
+    names("after", task.after.iter().map(|after| &after.task))?;
+    check_count("retry_on", task.retry_on.len(), RETRY_ON_MAX.0)?;
+    task.retry_on.iter().try_for_each(|prefix| check_bytes("retry_on", prefix, RETRY_ON_MAX.1))?;
+    check_bytes("tasks: params", &task.params, PARAMS_MAX)
+}
+
 fn check_sizes(s: &Schedule) -> Result<()> {
     names("id", [&s.id])?;
     check_bytes("cron", &s.cron, CRON_MAX)?;
     names("zone", [&s.zone])?;
     check_count("tasks", s.tasks.len(), TASKS_MAX)?;
-    for task in &s.tasks {
-        names("tasks", [&task.name, &task.kind])?;
-        check_count("after", task.after.len(), TASKS_MAX)?;
-        names("after", task.after.iter().map(|after| &after.task))?;
-        check_count("retry_on", task.retry_on.len(), RETRY_ON_MAX.0)?;
-        task.retry_on
-            .iter()
-            .try_for_each(|prefix| check_bytes("retry_on", prefix, RETRY_ON_MAX.1))?;
-        check_bytes("tasks: params", &task.params, PARAMS_MAX)?;
-    }
+    s.tasks.iter().try_for_each(check_task_sizes)?;
     names("budgets", s.budgets.keys())?;
     // The remaining fields are numbers, or collections whose size `Schedule::check` limits.
     Ok(())
@@ -55,6 +57,11 @@ fn check_sizes(s: &Schedule) -> Result<()> {
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`], naming the field and its limit.
 pub(super) fn check(op: &OrchOp) -> Result<()> {
+    if let Some((_, report)) = op.report() {
+        check_count("report", report.tasks.len(), TASKS_MAX)?;
+        let texts = report.tasks.iter().flat_map(|(_, task)| [&task.error, &task.note]);
+        texts.flatten().try_for_each(|text| check_bytes("report", text, MESSAGE_MAX))?;
+    }
     match op {
         OrchOp::Define { schedule, .. } => schedule.validate(),
         OrchOp::Remove { schedule, .. } | OrchOp::RequestTargets { schedule } => {

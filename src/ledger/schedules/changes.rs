@@ -156,6 +156,10 @@ pub struct ScheduleSummary {
     /// `watermarks` and `last_runs` have only the proposed ones.
     #[n(9)]
     pub is_partial: Option<bool>,
+    /// The recorded targets of a per-node schedule, each with its join time in Unix ms. They have
+    /// ticks even while they are down.
+    #[cbor(n(10), decode_with = "tagged::optional")]
+    pub nodes: Option<BTreeMap<String, i64>>,
 }
 
 /// The parts of a run that planning needs. Undocumented fields are those of [`Run`].
@@ -296,6 +300,10 @@ impl OrchestratorState {
             listing: known
                 .map_or_else(|| entry.listing.clone(), |_| entry.listing.without_targets()),
             is_partial: known.map(|_| true),
+            nodes: entry.is_per_node().then(|| {
+                let nodes = self.target_nodes(entry, entry.targets.keys()).into_iter();
+                nodes.map(|(name, since_ms)| (name.to_owned(), since_ms)).collect_tree()
+            }),
         }
     }
 }

@@ -11,13 +11,22 @@ use crate::ledger::Decision;
 
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
+use super::RUN_RECORDS;
+use super::apply::truncate_message;
+use super::failures::owner_of_failure_schedule;
+use super::obstacle::StartCheck;
 use super::op::{Claim, OrchInvalidReason, OrchOp, OrchOutcome, SkipReason, WindowStatus};
 use super::quotas::RECORD_BYTES_MAX;
 use super::schedule::{DEFINITION_BYTES_MAX, NAME_MAX, OverlapPolicy, RunScope, Schedule, is_name};
-use super::state::{ACTIVE_MAX, OrchestratorState, Run, RunState, ScheduleEntry, encoded_size};
+use super::state::{
+    ACTIVE_MAX, DISPLACED_TICKS_MAX, HistoryRecord, OrchestratorState, Pause, Run, RunState,
+    ScheduleEntry, encoded_size,
+};
 use super::time::count_early;
 use super::workers::count_eligible_nodes;
 
+/// The reason of a manual run that nothing holds back.
+pub const MANUAL_REASON: &str = "triggered manually";
 /// Maximum time for a worker to accept an attempt, in ms. A long lease must not delay a run that
 /// was assigned to a dead worker.
 const ACCEPT_TIMEOUT_MS: u32 = 15_000;
@@ -26,6 +35,31 @@ const ACCEPT_TIMEOUT_MS: u32 = 15_000;
 fn blocking_run<'a>(runs: impl Iterator<Item = &'a Run>, limit: u32) -> Option<u64> {
     let (count, last) = (1..).zip(runs).last()?;
     (limit <= count).then_some(last.id)
+}
+
+/// Returns a rejection if the schedule is disabled, paused, in a blackout or outside its windows. A
+/// `manual` run may start while the schedule is disabled, and a `force` run may start outside the
+/// windows.
+pub(super) fn policy_rejection(
+    definition: &Schedule,
+    pause: Option<&Pause>,
+    now_ms: i64,
+    (manual, force): (bool, bool),
+    window: WindowStatus,
+) -> Option<OrchOutcome> {
+    if !manual && !definition.enabled {
+        return Some(OrchOutcome::Disabled);
+    }
+    if let Some(pause) = pause.filter(|pause| pause.until_ms > now_ms) {
+        return Some(OrchOutcome::Paused { until_ms: pause.until_ms });
+    }
+    match window {
+        WindowStatus::Outside { until_ms } if !force => {
+            Some(OrchOutcome::OutsideWindow { until_ms })
+        }
+        WindowStatus::Blackout { until_ms } => Some(OrchOutcome::Blackout { until_ms }),
+        WindowStatus::Open { .. } | WindowStatus::Outside { .. } => None,
+    }
 }
 
 impl Run {
@@ -171,31 +205,16 @@ impl OrchestratorState {
         self.start(run, worker, now_ms, window, cx)
     }
 
-    /// Returns a rejection if the schedule is disabled, paused, in a blackout or outside its
-    /// windows. A `manual` run may start while the schedule is disabled, and a `force` run may
-    /// start outside the windows.
     fn check_schedule(
         &self,
         entry: &ScheduleEntry,
         now_ms: i64,
-        (manual, force): (bool, bool),
+        flags: (bool, bool),
         window: WindowStatus,
     ) -> Option<OrchOutcome> {
-        if !manual && !entry.definition.enabled {
-            return Some(OrchOutcome::Disabled);
-        }
-        if let Some(pause) =
-            [&self.paused, &entry.paused].into_iter().flatten().find(|p| p.until_ms > now_ms)
-        {
-            return Some(OrchOutcome::Paused { until_ms: pause.until_ms });
-        }
-        match window {
-            WindowStatus::Outside { until_ms } if !force => {
-                Some(OrchOutcome::OutsideWindow { until_ms })
-            }
-            WindowStatus::Blackout { until_ms } => Some(OrchOutcome::Blackout { until_ms }),
-            WindowStatus::Open { .. } | WindowStatus::Outside { .. } => None,
-        }
+        let mut pauses = [&self.paused, &entry.paused].into_iter().flatten();
+        let pause = pauses.find(|pause| pause.until_ms > now_ms);
+        policy_rejection(&entry.definition, pause, now_ms, flags, window)
     }
 
     /// Returns a rejection if the schedule has reached its parallelism limit. Waiting runs do not
@@ -293,10 +312,24 @@ impl OrchestratorState {
         if let Some(tick_ms) = skipped
             && !self.forget_early(id, target, |early_ms| early_ms == tick_ms)
         {
-            self.record_skipped(id, target, tick_ms, 1, SkipReason::Overlap, now_ms);
-            if let Some(other) = self.runs.get_mut(&other) {
+            let mut record =
+                HistoryRecord::skipped((target, tick_ms), 1, SkipReason::Overlap, now_ms);
+            let displaced = self.runs.get_mut(&other).map(|other| {
                 other.skipped_ticks = other.skipped_ticks.saturating_add(1);
+                other.skipped_ticks
+            });
+            if cx.common.level >= RUN_RECORDS {
+                let fault = StartCheck::new(self, &self.schedules[id], cx.now).fault_of_run(other);
+                record.reason = truncate_message(&match &fault {
+                    Some(cause) => format!("{}: run {other} cannot start: {cause}", record.reason),
+                    None => format!("{}: run {other} has not ended", record.reason),
+                });
+                // A run that never ends would otherwise stop its schedule without any failure.
+                if fault.is_some() || displaced == Some(DISPLACED_TICKS_MAX) {
+                    self.deliver_failure(id, &record, cx);
+                }
             }
+            self.record_skipped(id, record, SkipReason::Overlap, cx);
         }
         if overlap == OverlapPolicy::CancelOther {
             self.cancel(other, "superseded by the next tick", now_ms, cx);
@@ -326,7 +359,7 @@ impl OrchestratorState {
         (r.token, r.worker, r.state) = (Some(token), Some(worker), RunState::Running);
         self.run_index.insert(r);
         r.node = zero_as_none::from_raw(w.name.clone());
-        (r.client, r.is_accepted) = (w.client, false);
+        (r.client, r.is_accepted, r.report_number) = (w.client, false, None);
         self.assignments.insert((worker, token), run);
         if r.declined_since.is_none() {
             r.reason.clear();
@@ -389,7 +422,7 @@ impl OrchestratorState {
     /// Advances a target's watermark past skipped ticks. With a `count` of 0, advances the
     /// watermark past an early tick instead. An early tick has already started, but is above the
     /// watermark again because cluster time stepped back.
-    pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
+    pub(super) fn skip(&mut self, op: &OrchOp, cx: &mut ComponentContext<'_>) -> OrchOutcome {
         let OrchOp::Skip {
             schedule,
             target,
@@ -420,7 +453,10 @@ impl OrchestratorState {
         if target.len() > NAME_MAX {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
-        if self.is_before_join(entry, target, *upto_ms) {
+        // The driver may not know yet that the schedule has forgotten the node.
+        let is_forgotten =
+            cx.common.level >= RUN_RECORDS && entry.is_per_node() && !self.is_target(entry, target);
+        if is_forgotten || self.is_before_join(entry, target, *upto_ms) {
             return OrchOutcome::NoEligibleNode;
         }
         let watermark = entry.watermark(target);
@@ -435,7 +471,8 @@ impl OrchestratorState {
         }
         self.advance_watermark(schedule, target, *upto_ms);
         if *count != 0 {
-            self.record_skipped(schedule, target, *upto_ms, *count, *reason, now_ms);
+            let record = HistoryRecord::skipped((target, *upto_ms), *count, *reason, now_ms);
+            self.record_skipped(schedule, record, *reason, cx);
         }
         self.touch(schedule);
         OrchOutcome::Done
@@ -455,6 +492,9 @@ impl OrchestratorState {
         }
         let now_ms = self.correct_skew(*now_ms);
         let Some(entry) = self.schedules.get(schedule) else { return OrchOutcome::NotFound };
+        if owner_of_failure_schedule(schedule).is_some() {
+            return OrchOutcome::Invalid(OrchInvalidReason::Name);
+        }
         if entry.definition.has_targets() == target.is_empty() {
             return OrchOutcome::Invalid(OrchInvalidReason::Target);
         }
@@ -479,7 +519,7 @@ impl OrchestratorState {
             self.run_index.remove(r);
             r.key = zero_as_none::from_raw(key.clone());
             (r.manual, r.force, r.params) = (true, *force, params.clone());
-            r.reason = "triggered manually".to_owned();
+            r.reason = MANUAL_REASON.to_owned();
             self.run_index.insert(r);
         }
         self.touch(schedule);

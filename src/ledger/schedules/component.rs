@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::{Key, Result, SessionId};
+use crate::base::{FeatureLevel, Key, Result, SessionId};
 
 use super::super::acl::FULL_ACCOUNTS;
 use super::super::component::{Component, ComponentContext, QueryContext};
@@ -14,7 +14,7 @@ use super::query::{OrchQuery, OrchQueryResult};
 use super::quotas::session_amounts;
 use super::snapshot::OrchImage;
 use super::state::OrchestratorState;
-use super::{DEFINITION_BYTES_MAX, DRIVER_KEY, SCHEDULES_WATCH_KEY, bounds};
+use super::{DEFINITION_BYTES_MAX, DRIVER_KEY, RUN_RECORDS, SCHEDULES_WATCH_KEY, bounds};
 
 impl Component for OrchestratorState {
     type Op = OrchOp;
@@ -45,6 +45,13 @@ impl Component for OrchestratorState {
 
     fn grows_state(op: &OrchOp) -> bool {
         op.grows_state()
+    }
+
+    fn feature_level(op: &OrchOp) -> FeatureLevel {
+        match op {
+            OrchOp::Define { schedule, .. } if schedule.on_failure.is_some() => RUN_RECORDS,
+            _ => FeatureLevel::FIRST,
+        }
     }
 
     fn cost(&self, op: &OrchOp) -> Duration {
@@ -86,7 +93,11 @@ impl Component for OrchestratorState {
     }
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {
-        self.execute_query(query, cx.now)
+        let mut result = self.execute_query(query, cx.now);
+        if let OrchQueryResult::Worker(view) = &mut result {
+            view.recovery = Some(cx.token_floor);
+        }
+        result
     }
 
     fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {

@@ -12,7 +12,7 @@ use crate::base::SessionId;
 use super::super::params::Params;
 use super::listing::count_names;
 use super::op::OrchOp;
-use super::schedule::{RunScope, Schedule};
+use super::schedule::{RunScope, Schedule, TASKS_MAX};
 use super::state::{OrchestratorState, ScheduleEntry, TARGETS_MAX};
 use super::targets::TARGET_RECORDS_MAX;
 use super::workers::NAMES_MAX;
@@ -33,6 +33,8 @@ impl Work {
     const OPERATION: Work = Work::micros(20);
     /// The search for a tick with which the leader validates a cron expression.
     const CALENDAR: Work = Work::micros(500);
+    /// To make room for a record in a full history, and to deliver it as a failure.
+    const RECORD: Work = Work::micros(20);
     /// The end of a run of a small schedule.
     const RUN: Work = Work::micros(6);
 
@@ -146,7 +148,12 @@ impl OrchestratorState {
             OrchOp::Claim(claim) => of(&claim.schedule, &|entry| {
                 self.work_to_start(entry) + self.work_to_end_in(entry, &claim.target)
             }),
-            OrchOp::Skip { schedule, target, .. } => of(schedule, &|e| e.work_to_admit(target)),
+            OrchOp::Skip { schedule, target, .. } => of(schedule, &|entry| {
+                let nodes = entry.listing.nodes(target).map_or(0, Vec::len);
+                let search =
+                    self.work_to_choose_worker(&entry.definition) * 3 + Work::rows(4 * nodes);
+                entry.work_to_admit(target) + self.work_to_start(entry) + search + Work::RECORD
+            }),
             OrchOp::Trigger { schedule, key, .. } => of(schedule, &|entry| {
                 let searches = if key.is_empty() { 0 } else { 2 };
                 entry.definition.work() * 3 + entry.work_on_runs() * searches
@@ -156,7 +163,9 @@ impl OrchestratorState {
                 self.work_to_end(*run)
                     + self.runs.get(run).map_or(Work::ZERO, |r| start(&r.schedule))
             }
-            OrchOp::Finish { run, .. } | OrchOp::Cancel { run, .. } => self.work_to_end(*run),
+            OrchOp::Finish { run, .. } | OrchOp::Cancel { run, .. } => {
+                self.work_to_end(*run) + Work::RECORD
+            }
             OrchOp::Checkpoint { data, .. } => Work::bytes(data.len()),
             OrchOp::Reset { schedule } => {
                 schedule.as_ref().map_or(Work::ZERO, |id| of(id, &|e| e.work_on_targets() * 4))
@@ -187,7 +196,8 @@ impl OrchestratorState {
             OrchOp::Trigger { .. } | OrchOp::Cancel { .. } => Work::micros(100),
             _ => Work::ZERO,
         };
-        Work::OPERATION + work + backlog + growth
+        let report = op.report().map_or(0, |(_, report)| TASKS_MAX + 16 * report.tasks.len());
+        Work::OPERATION + work + Work::rows(report) + backlog + growth
     }
 
     /// Returns the work to remove a session's worker and clock report.
@@ -221,7 +231,7 @@ impl OrchestratorState {
         Work::rows(20) + schedule.work_to_match() * self.workers.len()
     }
 
-    fn work_to_start(&self, entry: &ScheduleEntry) -> Work {
+    pub(super) fn work_to_start(&self, entry: &ScheduleEntry) -> Work {
         let work = entry.definition.work() + entry.work_on_runs() * 2;
         match entry.definition.scope {
             Some(RunScope::EachNode { max_parallel_percent: 1.., .. }) => {

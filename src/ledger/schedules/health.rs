@@ -2,7 +2,7 @@
 //!
 //! Only queries evaluate the rule, so it may depend on this member's time zone data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
@@ -13,19 +13,16 @@ use crate::base::tagged::{Decode, Encode};
 #[cfg(feature = "cluster")]
 use super::calendar::Calendar;
 use super::cost::Work;
-use super::schedule::{RunScope, Schedule, Task};
-use super::state::{HistoryRecord, OrchestratorState, Run, RunState, ScheduleEntry, Worker};
+use super::obstacle::{DISPATCH_MS, Job, OPEN, OVERDUE_MS, Obstacle, StartCheck};
+use super::op::WindowStatus;
+use super::schedule::RunScope;
+#[cfg(feature = "cluster")]
+use super::schedule::Schedule;
+use super::state::{DISPLACED_TICKS_MAX, HistoryRecord, Run, RunState};
 use super::status::STATUS_ITEMS_MAX;
-use super::time::MAX_SKEW_MS;
-use super::workers::DriverLock;
-
-/// A job is *overdue* once it has been due for this long, in ms.
-const OVERDUE_MS: i64 = 60_000;
-/// Time that the driver gets to start a job that nothing holds back any more, in ms.
-const DISPATCH_MS: i64 = 2 * MAX_SKEW_MS;
 
 /// The kind of a [`ScheduleProblem`]. Each has its own alert.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
     /// A run has ended without success, and none has succeeded since.
@@ -85,127 +82,26 @@ impl fmt::Display for ScheduleProblem {
     }
 }
 
-/// Why a due job has no worker.
-#[derive(Clone)]
-enum Obstacle {
-    /// A budget, the workers' capacity or a limit on parallelism, which other runs will free.
-    Queue,
-    Fault(String),
-}
-
-/// The result of the search for a worker that can execute a schedule.
-pub(super) struct WorkerSearch {
-    /// No worker with a lower session is eligible.
-    first: u64,
-    /// Why none is eligible; `None` if one is, or if no worker is registered.
-    pub(super) obstacle: Option<String>,
-}
-
-/// What matters of a set of eligible workers.
-#[derive(Clone, Copy, Default)]
-struct Staff {
-    workers: usize,
-    /// The number that are not draining. The other counts are part of this one.
-    in_service: usize,
-    with_capacity: usize,
-    recently_started: usize,
-}
-
-impl Staff {
-    fn of(worker: &Worker, clock: u64) -> Staff {
-        let is_recent = worker.last_assigned.is_some_and(|at| clock < at + OVERDUE_MS as u64);
-        Staff {
-            workers: 1,
-            in_service: (!worker.is_draining).into(),
-            with_capacity: worker.has_capacity().into(),
-            recently_started: (is_recent && !worker.is_draining).into(),
-        }
-    }
-
-    fn plus(self, other: &Staff) -> Staff {
-        Staff {
-            workers: self.workers + other.workers,
-            in_service: self.in_service + other.in_service,
-            with_capacity: self.with_capacity + other.with_capacity,
-            recently_started: self.recently_started + other.recently_started,
-        }
-    }
-}
-
-/// What the obstacles of all of a schedule's targets derive from.
-struct Resources<'a> {
-    /// The eligible workers of each node that has some.
-    nodes: BTreeMap<&'a str, Staff>,
-    /// The targets that have an assigned run.
-    running: BTreeSet<&'a str>,
-    /// What the budgets and the limit on parallelism hold against any target.
-    shared: Option<Obstacle>,
-}
-
-/// One schedule at one time.
-struct Inspection<'a> {
-    state: &'a OrchestratorState,
-    entry: &'a ScheduleEntry,
-    search: WorkerSearch,
-    /// The ledger clock, in ms.
-    clock: u64,
-    /// Cluster time, in Unix ms.
-    now_ms: i64,
-    /// Computed on demand, because most schedules have nothing overdue.
-    resources: Option<Resources<'a>>,
-    spent: &'a mut Work,
-}
-
-impl OrchestratorState {
-    /// Searches for a worker that can execute a schedule.
-    pub(super) fn search_worker(&self, schedule: &Schedule, spent: &mut Work) -> WorkerSearch {
-        // The handlers of other tenants' workers must not show in the reason.
-        let mut permitted = Vec::new();
-        let work = schedule.work_to_match();
-        for worker in self.workers.values() {
-            *spent += work;
-            if worker.is_eligible(schedule) {
-                return WorkerSearch { first: worker.session.0, obstacle: None };
-            }
-            permitted.extend(worker.may_run(&schedule.id).then_some(worker));
-        }
-        *spent += work * permitted.len();
-        let is_unknown = |task: &&Task| !permitted.iter().any(|worker| worker.handles(task));
-        let obstacle = match schedule.tasks.iter().find(is_unknown) {
-            Some(task) if permitted.len() == self.workers.len() => {
-                format!("no worker has a handler for {}", task.kind)
-            }
-            Some(task) if !permitted.is_empty() => {
-                format!("no worker has both a handler for {} and the permission", task.kind)
-            }
-            _ => {
-                "no worker has all the required handlers, labels, version and permission".to_owned()
-            }
-        };
-        WorkerSearch { first: u64::MAX, obstacle: (!self.workers.is_empty()).then_some(obstacle) }
-    }
-
-    /// Returns the problems of a schedule, at most one per target and 1,000 in all. `clock` is the
-    /// ledger clock.
-    pub(super) fn problems(
-        &self,
-        entry: &ScheduleEntry,
-        search: WorkerSearch,
-        clock: u64,
-        spent: &mut Work,
-    ) -> Vec<ScheduleProblem> {
-        let now_ms = self.time.at(clock);
-        let mut pauses = [&self.paused, &entry.paused].into_iter().flatten();
-        if !entry.definition.enabled || pauses.any(|pause| pause.until_ms > now_ms) {
+impl<'a> StartCheck<'a> {
+    /// Returns the schedule's problems: at most one per target and kind, and 1,000 in all.
+    pub(super) fn problems(&mut self) -> Vec<ScheduleProblem> {
+        if self.policy(Job::tick(""), OPEN).is_some() {
             return Vec::new();
         }
-        *spent += (entry.work_on_runs() + entry.work_on_targets()) * 4;
-        Inspection { state: self, entry, search, clock, now_ms, resources: None, spent }.problems()
+        self.spent += (self.entry.work_on_runs() + self.entry.work_on_targets()) * 4;
+        let mut problems = self.past_problems();
+        if let Some(reason) = self.standstill().or_else(|| self.idleness()) {
+            problems.push(ScheduleProblem::new("", ProblemKind::Missed, reason));
+        } else {
+            problems.extend(self.overdue_ticks());
+            problems.extend(self.problems_of_runs());
+        }
+        // What keeps a job from starting now replaces what did so before, but hides no failure.
+        let latest = problems.into_iter().map(|p| ((p.target.clone(), p.kind), p));
+        latest.collect_tree::<BTreeMap<_, _>>().into_values().take(STATUS_ITEMS_MAX).collect()
     }
-}
 
-impl<'a> Inspection<'a> {
-    fn problems(&mut self) -> Vec<ScheduleProblem> {
+    fn past_problems(&self) -> Vec<ScheduleProblem> {
         let (mut problems, mut failures) = (Vec::new(), None);
         let succeeded_ms = self.entry.targets.values().filter_map(|t| t.last_success_ms).max();
         for (name, target) in &self.entry.targets {
@@ -232,15 +128,7 @@ impl<'a> Inspection<'a> {
                 ..ScheduleProblem::new(name, kind, format!("{summary}: {cause}"))
             });
         }
-        if let Some(reason) = self.standstill() {
-            problems.push(ScheduleProblem::new("", ProblemKind::Missed, reason));
-        } else {
-            problems.extend(self.overdue_ticks());
-            problems.extend(self.problems_of_runs());
-        }
-        // What is wrong now replaces what went wrong before.
-        let latest = problems.into_iter().map(|problem| (problem.target.clone(), problem));
-        latest.collect_tree::<BTreeMap<_, _>>().into_values().take(STATUS_ITEMS_MAX).collect()
+        problems
     }
 
     /// Returns the latest record of each target and final state, other than a success.
@@ -253,18 +141,8 @@ impl<'a> Inspection<'a> {
         self.state.runs_in(self.entry)
     }
 
-    /// Returns why no target can run, whether or not a tick is due.
-    fn standstill(&self) -> Option<String> {
-        if self.state.workers.is_empty() {
-            return Some("no worker is registered".to_owned());
-        }
-        if let DriverLock::Free { since } = self.state.driver
-            && self.clock >= since + DISPATCH_MS as u64
-        {
-            let reason = "no node is driving; a worker needs the option `drive`, and a client also \
-                          the `schedule` permission on all names";
-            return Some(reason.to_owned());
-        }
+    /// Returns why no target of this schedule can run, whether or not a tick is due.
+    fn idleness(&mut self) -> Option<String> {
         if let Some(upto_ms) = self.state.future_watermark(self.entry, self.clock) {
             return Some(format!(
                 "it is idle for {} s: a wall clock ran ahead, so the ticks in that period were \
@@ -272,11 +150,11 @@ impl<'a> Inspection<'a> {
                 upto_ms.saturating_sub(self.now_ms) / 1_000
             ));
         }
-        self.search.obstacle.clone()
+        self.unschedulable()
     }
 
     fn problems_of_runs(&mut self) -> Vec<ScheduleProblem> {
-        let (mut is_open, mut obstacles) = (None, BTreeMap::new());
+        let mut is_open = None;
         let runs = self.runs();
         let problem = |run: &'a Run| {
             let (id, target) = (run.id, run.target.as_str());
@@ -284,10 +162,10 @@ impl<'a> Inspection<'a> {
             let waited_ms = self.clock.saturating_sub(run.declined_since.unwrap_or(run.until));
             let is_overdue = waited_ms >= OVERDUE_MS as u64
                 && (run.force || *is_open.get_or_insert_with(|| self.is_window_open()));
-            let has_displaced = run.skipped_ticks >= 2;
+            let has_displaced = run.skipped_ticks >= DISPLACED_TICKS_MAX;
             if is_waiting && (is_overdue || has_displaced) {
-                let obstacle = obstacles.entry(target).or_insert_with(|| self.obstacle(target));
-                if let Some(cause) = self.cause_of_wait(run, obstacle) {
+                let obstacle = self.obstacle_of_run(run, OPEN);
+                if let Some(cause) = self.fault(obstacle) {
                     let reason = format!("run {id} cannot start: {cause}");
                     return Some(ScheduleProblem::new(target, ProblemKind::Missed, reason));
                 }
@@ -299,23 +177,6 @@ impl<'a> Inspection<'a> {
             })
         };
         runs.filter_map(problem).take(STATUS_ITEMS_MAX).collect()
-    }
-
-    fn cause_of_wait(
-        &self,
-        run: &Run,
-        (obstacle, staff): &(Option<Obstacle>, Staff),
-    ) -> Option<String> {
-        match obstacle.as_ref().filter(|_| run.state == RunState::Due) {
-            // Runs that keep being declined take turns in a slot, which must not hide their cause.
-            Some(Obstacle::Queue) => {
-                let has_tried_all = run.tried_workers.len() >= staff.workers;
-                (run.declined_since.is_some() && has_tried_all).then(|| run.reason.clone())
-            }
-            Some(Obstacle::Fault(cause)) => Some(cause.clone()),
-            None if run.declined_since.is_some() => Some(run.reason.clone()),
-            None => self.idle_driver(),
-        }
     }
 
     fn overdue_ticks(&mut self) -> Vec<ScheduleProblem> {
@@ -346,9 +207,9 @@ impl<'a> Inspection<'a> {
         let known = self.entry.targets.keys().map(|name| (name.as_str(), created_ms));
         let targets: BTreeMap<&str, i64> = match self.entry.definition.scope {
             Some(RunScope::EachNode { .. }) => {
-                let absent = known.filter(|(name, _)| !state.nodes.contains_key(*name));
-                let since = |name: &&'a str| Some((*name, *state.first_seen.get(*name)?));
-                absent.chain(self.resources().nodes.keys().filter_map(since)).collect_tree()
+                self.spent += state.work_to_choose_worker(&self.entry.definition);
+                self.spent += Work::rows(4 * state.nodes.len());
+                state.target_nodes(self.entry, self.entry.targets.keys().chain(state.nodes.keys()))
             }
             Some(RunScope::EachTarget { .. }) => {
                 known.filter(|(name, _)| self.entry.listing.nodes(name).is_some()).collect_tree()
@@ -358,68 +219,14 @@ impl<'a> Inspection<'a> {
         if targets.is_empty() { BTreeMap::from([("", created_ms)]) } else { targets }
     }
 
-    fn resources(&mut self) -> &Resources<'a> {
-        let (state, entry, definition) = (self.state, self.entry, &self.entry.definition);
-        self.resources.get_or_insert_with(|| {
-            *self.spent += state.work_to_choose_worker(definition);
-            *self.spent += Work::rows(2 * state.workers.len() + entry.listing.names as usize);
-            let mut nodes: BTreeMap<&str, Staff> = BTreeMap::new();
-            let workers = state.workers.range(self.search.first..).map(|(_, worker)| worker);
-            for worker in workers.filter(|worker| worker.is_eligible(definition)) {
-                let staff = nodes.entry(&worker.name).or_default();
-                *staff = staff.plus(&Staff::of(worker, self.clock));
-            }
-            let running = state.runs_in(entry).filter(|run| run.state != RunState::Due);
-            let running = running.map(|run| run.target.as_str()).collect_tree();
-            let lacking_budget = definition.budgets.iter().find_map(|(name, amount)| {
-                let limit = state.budgets.get(name).map_or(0, |budget| budget.limit);
-                (limit < *amount).then(|| {
-                    format!("it needs {amount} of the budget {name}, whose limit is {limit}")
-                })
-            });
-            // Even free units can be reserved, for a job that waits for any other run.
-            let is_queued = !definition.budgets.is_empty() && !state.leases.is_empty()
-                || state.check_parallelism(entry, || nodes.len()).is_some();
-            let shared =
-                lacking_budget.map(Obstacle::Fault).or(is_queued.then_some(Obstacle::Queue));
-            Resources { nodes, running, shared }
-        })
-    }
-
-    /// Returns a target's obstacle, and the eligible workers that the scope permits for it.
-    fn obstacle(&mut self, target: &str) -> (Option<Obstacle>, Staff) {
-        let (scope, listed) = (self.entry.definition.scope, self.entry.listing.nodes(target));
-        let Resources { nodes, running, shared } = self.resources();
-        let staff = match scope {
-            Some(RunScope::EachNode { .. }) => nodes.get(target).copied().unwrap_or_default(),
-            Some(RunScope::EachTarget { .. }) => {
-                let listed =
-                    listed.into_iter().flatten().filter_map(|name| nodes.get(name.as_str()));
-                listed.fold(Staff::default(), Staff::plus)
-            }
-            Some(RunScope::Singleton) | None => nodes.values().fold(Staff::default(), Staff::plus),
-        };
-        let waits_for_own_run = running.contains(target);
-        let cause = match (staff.workers, scope, listed) {
-            (0, Some(RunScope::EachNode { .. }), _) => "that node is not an eligible worker",
-            (0, Some(RunScope::EachTarget { .. }), None) => {
-                "the topology has listed no target for it"
-            }
-            (0, ..) => "no eligible worker is running",
-            _ if staff.in_service == 0 => "every eligible worker is drained",
-            _ if !waits_for_own_run && staff.with_capacity + staff.recently_started == 0 => {
-                "long runs occupy the whole capacity of every eligible worker"
-            }
-            _ => {
-                let is_queued = staff.with_capacity == 0 || waits_for_own_run;
-                return (shared.clone().or(is_queued.then_some(Obstacle::Queue)), staff);
-            }
-        };
-        (Some(Obstacle::Fault(cause.to_owned())), staff)
-    }
-
-    /// Explains an overdue job without an obstacle, unless that obstacle may just have gone.
-    fn idle_driver(&self) -> Option<String> {
+    /// Returns what is wrong with an overdue job. Without an obstacle that is the driver, unless an
+    /// obstacle may just have gone.
+    fn fault(&self, obstacle: Option<Obstacle>) -> Option<String> {
+        match obstacle {
+            Some(Obstacle::Fault(cause)) => return Some(cause),
+            Some(Obstacle::Policy(_) | Obstacle::Queue(_)) => return None,
+            None => {}
+        }
         let freed_ms = self.state.freed_ms.max(self.state.paused_until(self.entry));
         let is_recent = freed_ms.is_some_and(|at| self.now_ms.saturating_sub(at) < DISPATCH_MS);
         (!is_recent).then(|| "the driver is stalled, or the cluster rejects its claims".to_owned())
@@ -465,13 +272,13 @@ impl<'a> TickSearch<'a> {
 }
 
 #[cfg(feature = "cluster")]
-impl Inspection<'_> {
+impl StartCheck<'_> {
     fn calendar(&mut self) -> Option<Calendar> {
         let definition = &self.entry.definition;
         let windows = definition.windows.len() + definition.blackouts.len();
-        *self.spent += Work::rows(if windows == 0 { 10 } else { 200 + 10 * windows });
+        self.spent += Work::rows(if windows == 0 { 10 } else { 200 + 10 * windows });
         if !definition.cron.is_empty() {
-            *self.spent += CRON_STEP + Work::rows(3 * definition.cron.len());
+            self.spent += CRON_STEP + Work::rows(3 * definition.cron.len());
         }
         Calendar::new(definition).ok()
     }
@@ -482,8 +289,17 @@ impl Inspection<'_> {
         let Some(calendar) = &self.calendar() else { return false };
         let mut ticks = TickSearch::new(calendar, definition);
         let first_ms = ticks.next(self.entry.created_ms);
-        *self.spent += ticks.spent;
+        self.spent += ticks.spent;
         first_ms <= self.now_ms.saturating_sub(OVERDUE_MS)
+    }
+
+    /// Returns what the schedule's windows and blackouts allow now.
+    pub(super) fn window(&mut self) -> WindowStatus {
+        let definition = &self.entry.definition;
+        if definition.windows.is_empty() && definition.blackouts.is_empty() {
+            return OPEN;
+        }
+        self.calendar().map_or(OPEN, |calendar| calendar.window_status(self.now_ms))
     }
 
     /// Returns whether a window is open, and was open when an overdue job became due.
@@ -505,29 +321,29 @@ impl Inspection<'_> {
             if is_full || ticks.next(upto_ms) > due_ms {
                 break;
             }
-            let cause = match self.obstacle(target).0 {
-                Some(Obstacle::Queue) => None,
-                Some(Obstacle::Fault(cause)) => Some(cause),
-                None => self.idle_driver(),
-            };
+            let obstacle = self.obstacle(Job::tick(target), OPEN);
             let next = &mut |after_ms| Some(ticks.next(after_ms));
-            if let Some(cause) = cause
+            if let Some(cause) = self.fault(obstacle)
                 && calendar.has_start_among(next, [&definition.id, target], upto_ms, due_ms)
             {
                 let reason = format!("a due tick cannot start: {cause}");
                 problems.push(ScheduleProblem::new(target, ProblemKind::Missed, reason));
             }
         }
-        *self.spent += ticks.spent;
+        self.spent += ticks.spent;
         problems
     }
 }
 
 /// The minimal library has no calendar, and no orchestrator that could define a schedule.
 #[cfg(not(feature = "cluster"))]
-impl Inspection<'_> {
+impl StartCheck<'_> {
     fn has_had_tick(&mut self) -> bool {
         false
+    }
+
+    pub(super) fn window(&mut self) -> WindowStatus {
+        OPEN
     }
 
     fn is_window_open(&mut self) -> bool {

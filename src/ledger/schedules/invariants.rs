@@ -14,6 +14,7 @@ use std::fmt::Debug;
 
 use crate::base::{CollectTree, SessionId};
 
+use super::failures::{failure_schedule_id, owner_of_failure_schedule};
 use super::listing::count_names;
 use super::run_index::RunIndex;
 use super::schedule::RunScope;
@@ -110,6 +111,14 @@ impl OrchestratorState {
         require(entry.watermarks.len() <= TARGETS_MAX, "the watermarks are limited");
         require(entry.targets.len() <= TARGET_RECORDS_MAX, "the target records are limited");
 
+        let second = self.schedules.get(&failure_schedule_id(id)).map(|e| (*e.definition).clone());
+        require(second == entry.definition.failure_schedule(), "its failure schedule is current");
+        if let Some(owner) = owner_of_failure_schedule(id) {
+            require(self.schedules.contains_key(owner), "a failure schedule has an owner");
+            let waiting = self.runs_in(entry).filter(|run| run.state == RunState::Due);
+            require(waiting.count() <= 1, "at most one delivery waits");
+        }
+
         let is_own = |run| self.runs.get(run).is_some_and(|run| run.schedule == id);
         require(entry.active.iter().all(is_own), "an active run exists, and is the schedule's");
         // Only the end of a run takes a tick from the buffer.
@@ -166,6 +175,8 @@ impl OrchestratorState {
         require(run.id == id && (1..=self.last_run).contains(&id), "a run has an issued ID");
         require(run.definition.id == run.schedule, "a run has a definition of its schedule");
         require(run.tasks.len() == run.definition.tasks.len(), "each task has a record");
+        let is_delivery = owner_of_failure_schedule(&run.schedule).is_some();
+        require(run.failure.is_some() == is_delivery, "exactly a delivery has a notice");
         require(run.progress <= 1_000, "progress is per mille");
         require(run.lost <= run.attempt, "only an attempt is lost");
         require(run.lost <= run.definition.lost_retries(), "a run ends with its last retry");

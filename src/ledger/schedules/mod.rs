@@ -52,13 +52,18 @@ mod changes;
 mod claim;
 mod component;
 mod cost;
+mod definitions;
+mod failures;
 mod health;
+mod history;
 mod invariants;
 mod listing;
+mod obstacle;
 mod op;
 mod query;
 mod quotas;
 mod recovery;
+mod reports;
 mod run_index;
 mod schedule;
 mod snapshot;
@@ -74,7 +79,7 @@ mod time;
 mod worker_view;
 mod workers;
 
-use crate::base::{Key, SessionId};
+use crate::base::{FeatureLevel, Key, SessionId};
 
 pub use apply::truncate_message;
 pub use batch::BATCH_CHANGES_MAX;
@@ -82,14 +87,19 @@ pub(in crate::ledger) use batch::{ScheduleRejection, ScheduleValidator};
 pub use changes::{
     ChangeCursor, KNOWN_SCHEDULES_MAX, KnownTargets, RunSummary, ScheduleChanges, ScheduleSummary,
 };
+pub use claim::MANUAL_REASON;
+pub use failures::{FailureNotice, owner_of_failure_schedule};
 pub use health::{ProblemKind, ScheduleProblem};
 pub use listing::{LISTED_NODES_MAX, LISTING_BYTES_MAX, ListingStatus, TargetListing, TargetNodes};
+#[cfg(feature = "cluster")]
+pub use obstacle::next_start;
 pub use op::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome,
     SkipReason, WindowStatus,
 };
 pub use query::{OrchQuery, OrchQueryResult, RunInfo, ScheduleInfo, TaskInfo};
 pub(super) use quotas::RECORD_BYTES_MAX;
+pub use reports::{RunReport, TaskDetails, TaskReport};
 pub use schedule::{
     DEFINITION_BYTES_MAX, FoldPolicy, GapPolicy, LEASE_MAX_MS, LEASE_MIN_MS, LIST_ITEMS_MAX,
     MISFIRE_LIMIT_MAX, MisfirePolicy, NAME_MAX, OVERLAP_LIMIT_MAX, OverlapPolicy, PARAMS_MAX,
@@ -112,6 +122,10 @@ pub use time::{ClusterTime, MAX_SKEW_MS};
 pub use worker_view::{AssignedAttempt, WorkerQuery, WorkerView};
 pub(crate) use workers::count_eligible_nodes;
 pub use workers::{DriverLock, WORKER_BYTES_MAX, WORKERS_MAX, WorkerSpec};
+
+/// The level from which the ledger keeps the details of tasks and the causes of missed ticks, knows
+/// the nodes that should run a schedule before they have, and delivers failures.
+pub(crate) const RUN_RECORDS: FeatureLevel = FeatureLevel(4);
 
 /// The lock whose holder is the driver.
 pub const DRIVER_KEY: &[u8] = b"tenure/orchestrator/driver";

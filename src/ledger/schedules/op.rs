@@ -8,6 +8,7 @@ use crate::base::{SessionId, Status, Token};
 
 use super::listing::TargetNodes;
 use super::quotas::RECORD_BYTES_MAX;
+use super::reports::RunReport;
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule};
 use super::workers::WorkerSpec;
 
@@ -297,6 +298,9 @@ pub enum OrchOp {
         /// Whether a handler of the attempt has started.
         #[n(3)]
         has_started: bool,
+        /// What has become of the tasks.
+        #[cbor(n(4), decode_with = "tagged::optional")]
+        report: Option<RunReport>,
     },
     /// Records the result of a task. Later attempts do not repeat a task that succeeded.
     #[n(9)]
@@ -313,6 +317,9 @@ pub enum OrchOp {
         /// Whether the task succeeded.
         #[n(3)]
         ok: bool,
+        /// What has become of the tasks.
+        #[cbor(n(4), decode_with = "tagged::optional")]
+        report: Option<RunReport>,
     },
     /// Stores a checkpoint for the next attempt of a task.
     #[n(10)]
@@ -352,6 +359,9 @@ pub enum OrchOp {
         /// The proposer's wall clock.
         #[n(4)]
         now_ms: i64,
+        /// What has become of the tasks.
+        #[cbor(n(5), decode_with = "tagged::optional")]
+        report: Option<RunReport>,
     },
     /// Requests cancellation of a run. A waiting run is cancelled immediately.
     #[n(12)]
@@ -442,6 +452,16 @@ pub enum OrchOp {
 }
 
 impl OrchOp {
+    /// Returns the report that the operation carries, with its run and its attempt's token.
+    pub(super) fn report(&self) -> Option<((u64, Token), &RunReport)> {
+        match self {
+            OrchOp::Renew { run, token, report, .. }
+            | OrchOp::FinishTask { run, token, report, .. }
+            | OrchOp::Finish { run, token, report, .. } => Some(((*run, *token), report.as_ref()?)),
+            _ => None,
+        }
+    }
+
     /// Returns whether the operation can grow the state permanently. Such operations are rejected
     /// while disk space is low.
     pub(crate) fn grows_state(&self) -> bool {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
 use crate::base::Token;
@@ -13,6 +14,9 @@ use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 use super::changes::{ChangeCursor, KnownTargets, ScheduleChanges};
 use super::cost::Work;
 use super::health::ScheduleProblem;
+use super::obstacle::StartCheck;
+use super::op::WindowStatus;
+use super::reports::{TaskDetails, details_bytes};
 use super::schedule::Schedule;
 use super::state::{
     HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState, ScheduleEntry,
@@ -189,7 +193,7 @@ pub struct ScheduleInfo {
     /// Time of the last write, in Unix ms.
     #[n(3)]
     pub updated_ms: i64,
-    /// Set if this schedule is paused.
+    /// The pause that is in effect, if any: the schedule's own, or that of all schedules.
     #[cbor(n(4), decode_with = "tagged::optional")]
     pub paused: Option<Pause>,
     /// See [`ScheduleEntry::watermarks`].
@@ -210,6 +214,17 @@ pub struct ScheduleInfo {
     /// The time since which every target has succeeded, in Unix ms.
     #[n(10)]
     pub last_success_ms: Option<i64>,
+}
+
+#[cfg(feature = "cluster")]
+impl ScheduleInfo {
+    /// Returns the first tick after `now_ms` that is to start a run, in Unix ms.
+    pub fn next_start(&self, now_ms: i64) -> Option<i64> {
+        let definition = &self.definition;
+        let calendar =
+            super::calendar::Calendar::new(definition).ok().filter(|_| definition.enabled)?;
+        super::next_start(definition, &calendar, self.paused.as_ref(), now_ms)
+    }
 }
 
 /// An active run. Undocumented fields have the same meaning as in [`Run`].
@@ -258,6 +273,9 @@ pub struct RunInfo {
     /// The run's tasks, in definition order.
     #[n(14)]
     pub tasks: Vec<TaskInfo>,
+    /// The same in detail, once a worker has reported on them.
+    #[cbor(n(15), decode_with = "tagged::optional")]
+    pub task_details: Option<Vec<TaskDetails>>,
 }
 
 fn per_mille_as_fraction<S: Serializer>(value: &u16, serializer: S) -> Result<S::Ok, S::Error> {
@@ -265,7 +283,7 @@ fn per_mille_as_fraction<S: Serializer>(value: &u16, serializer: S) -> Result<S:
 }
 
 /// A task of an active run.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TaskInfo {
     /// Name of the task.
     #[n(0)]
@@ -273,10 +291,26 @@ pub struct TaskInfo {
     /// `None` until the task finishes, then whether it succeeded.
     #[n(1)]
     pub ended: Option<bool>,
-    /// State of the task.
+    /// State of the task, except that a running task is pending, as release 0.3 expects.
     #[n(2)]
-    pub state: TaskState,
+    state: TaskState,
+    #[n(3)]
+    is_running: Option<bool>,
 }
+
+impl Serialize for TaskInfo {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let state = if self.is_running == Some(true) { TaskState::Running } else { self.state };
+        let mut fields = serializer.serialize_struct("TaskInfo", 3)?;
+        fields.serialize_field("name", &self.name)?;
+        fields.serialize_field("ended", &self.ended)?;
+        fields.serialize_field("state", &state)?;
+        fields.end()
+    }
+}
+
+/// The checks of the schedules whose waiting runs a query has met, each with its window status.
+type StartChecks<'a> = BTreeMap<&'a str, (StartCheck<'a>, WindowStatus)>;
 
 impl OrchestratorState {
     /// Executes a query. `now` is the ledger clock, in ms.
@@ -310,9 +344,9 @@ impl OrchestratorState {
             },
             OrchQuery::Runs { after, limit } => {
                 let runs = self.runs.range((Excluded(after), Unbounded)).take(*limit as usize);
-                let reasons = &mut BTreeMap::new();
+                let checks = &mut BTreeMap::new();
                 let page =
-                    convert_page(runs, |(_, run), spent| self.run_info(run, now, reasons, spent));
+                    convert_page(runs, |(_, run), spent| self.run_info(run, now, checks, spent));
                 Some(OrchQueryResult::Runs(page))
             }
             OrchQuery::Status(from) => {
@@ -326,8 +360,8 @@ impl OrchestratorState {
                 Some(OrchQueryResult::Worker(Box::new(self.worker_view(*query))))
             }
             OrchQuery::Unschedulable(id) => self.schedules.get(id).and_then(|entry| {
-                self.search_worker(&entry.definition, spent)
-                    .obstacle
+                StartCheck::new(self, entry, now)
+                    .unschedulable()
                     .map(OrchQueryResult::Unschedulable)
             }),
             OrchQuery::LongestRuns { after } => Some(self.longest_runs(after)),
@@ -357,49 +391,70 @@ impl OrchestratorState {
         OrchQueryResult::LongestRuns { schedules, last: last.cloned() }
     }
 
-    fn schedule_info(&self, entry: &ScheduleEntry, now: u64, spent: &mut Work) -> ScheduleInfo {
+    fn schedule_info<'a>(
+        &'a self,
+        entry: &'a ScheduleEntry,
+        now: u64,
+        spent: &mut Work,
+    ) -> ScheduleInfo {
         *spent += entry.definition.work() + entry.work_on_runs() + entry.work_on_targets();
         let (mut runs, waiting): (Vec<_>, Vec<_>) =
             self.runs_in(entry).partition(|r| r.is_assigned());
         runs.extend(waiting);
         runs.truncate(SCHEDULE_RUNS_MAX);
         runs.sort_unstable_by_key(|run| run.id);
-        let search = self.search_worker(&entry.definition, spent);
-        let reasons = &mut BTreeMap::from([(&*entry.definition.id, search.obstacle.clone())]);
-        let runs = runs.into_iter().map(|run| self.run_info(run, now, reasons, spent)).collect();
+        let (checks, mut details) = (&mut BTreeMap::new(), 0);
+        let runs = runs.into_iter().map(|run| {
+            let mut info = self.run_info(run, now, checks, spent);
+            details += info.task_details.as_deref().map_or(0, details_bytes);
+            info.task_details.take_if(|_| details > PAGE_BYTES);
+            info
+        });
+        let runs = runs.collect();
+        let known = checks.pop_first().map(|(_, (check, _))| check);
+        let mut check = known.unwrap_or_else(|| StartCheck::new(self, entry, now));
+        let problems = check.problems();
+        *spent += check.spent;
         ScheduleInfo {
             definition: Schedule::clone(&entry.definition),
             revision: entry.revision,
             created_ms: entry.created_ms,
             updated_ms: entry.updated_ms,
-            paused: entry.paused.clone(),
+            paused: self.pause(entry, check.now_ms).cloned(),
             watermarks: entry.watermarks.clone(),
             waiting: entry.buffer.len() as u64,
             runs,
             last: entry.history.back().cloned(),
-            problems: self.problems(entry, search, now, spent),
+            problems,
             last_success_ms: entry.last_success_ms(),
         }
     }
 
-    /// `reasons` remembers why no worker can execute each schedule.
     fn run_info<'a>(
-        &self,
+        &'a self,
         run: &'a Run,
         now: u64,
-        reasons: &mut BTreeMap<&'a str, Option<String>>,
+        checks: &mut StartChecks<'a>,
         spent: &mut Work,
     ) -> RunInfo {
-        *spent += Work::rows(10) + run.definition.work();
+        *spent += Work::rows(10) + run.definition.work() * 2;
         let entry = self.schedules.get(&run.schedule).filter(|_| run.state == RunState::Due);
-        let unschedulable = entry.and_then(|entry| {
-            let reason = || self.search_worker(&entry.definition, spent).obstacle;
-            reasons.entry(&run.schedule).or_insert_with(reason).clone()
+        let obstacle = entry.and_then(|entry| {
+            let (check, window) = checks.entry(&run.schedule).or_insert_with(|| {
+                let mut check = StartCheck::new(self, entry, now);
+                let window = check.window();
+                (check, window)
+            });
+            let obstacle = check.obstacle_of_run(run, *window);
+            *spent += std::mem::replace(&mut check.spent, Work::ZERO);
+            obstacle
         });
         let tasks = run.definition.tasks.iter().zip(&run.tasks);
         let tasks =
             tasks.zip(states(&run.definition, &run.tasks)).map(|((task, record), state)| {
-                TaskInfo { name: task.name().to_owned(), ended: record.ended, state }
+                let reported = record.reported.as_ref();
+                let is_running = reported.map(|task| run.state_of(task) == TaskState::Running);
+                TaskInfo { name: task.name().to_owned(), ended: record.ended, state, is_running }
             });
         RunInfo {
             run: run.id,
@@ -407,7 +462,7 @@ impl OrchestratorState {
             target: run.target.clone(),
             tick_ms: run.tick_ms,
             state: run.state,
-            reason: unschedulable.unwrap_or_else(|| run.reason.clone()),
+            reason: obstacle.map_or_else(|| run.reason.clone(), |obstacle| obstacle.to_string()),
             attempt: run.attempt,
             token: run.token,
             node: run.node.clone(),
@@ -417,6 +472,7 @@ impl OrchestratorState {
             age_ms: now.saturating_sub(run.since),
             remaining_ms: run.until.saturating_sub(now),
             tasks: tasks.collect(),
+            task_details: run.task_details(),
         }
     }
 

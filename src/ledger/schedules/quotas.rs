@@ -3,6 +3,7 @@
 
 use super::super::acl::{Amounts, FULL_ACCOUNTS, Item, Resource};
 use super::super::component::ComponentContext;
+use super::failures::written_sizes;
 use super::op::{OrchOp, OrchOutcome};
 use super::state::{OrchestratorState, ScheduleEntry, encoded_size};
 use super::workers::worker_bytes;
@@ -63,13 +64,12 @@ impl OrchestratorState {
         }
     }
 
-    /// If an operation will store a checkpoint, returns the size of the run's checkpoints after it.
+    /// If an operation will store a checkpoint, returns what the run will store after it.
     pub(super) fn checkpoint_amount(&self, op: &OrchOp) -> Option<(Item, u64)> {
         let OrchOp::Checkpoint { run, token, task, data, number } = op else { return None };
         let run = self.runs.get(run).filter(|run| run.token == Some(*token))?;
         let old = run.tasks.get(usize::from(*task))?;
-        let total: usize = run.tasks.iter().map(|task| task.checkpoint.len()).sum();
-        let bytes = (total - old.checkpoint.len() + data.len()) as u64;
+        let bytes = run.stored_bytes() - old.checkpoint.len() as u64 + data.len() as u64;
         (old.checkpoint_number < Some(*number)).then_some((Item::Checkpoints(run.id), bytes))
     }
 
@@ -81,14 +81,16 @@ impl OrchestratorState {
 
     /// Returns the amounts that an operation charges or releases if it takes effect.
     pub(in crate::ledger) fn amounts(&self, op: &OrchOp) -> Amounts {
-        let definition = |id: &String, count, bytes| {
-            let (schedule, text) =
-                (Item::Schedule(id.clone()), Item::ScheduleDefinition(id.clone()));
-            Amounts::from([(schedule, count), (text, bytes)])
+        let definition = |id: &str, new| {
+            let items = written_sizes(id, new).into_iter().flat_map(|(id, bytes)| {
+                let count = (Item::Schedule(id.clone()), u64::from(bytes.is_some()));
+                [count, (Item::ScheduleDefinition(id), bytes.unwrap_or(0))]
+            });
+            items.collect_tree()
         };
         match op {
-            OrchOp::Define { schedule, .. } => definition(&schedule.id, 1, encoded_size(schedule)),
-            OrchOp::Remove { schedule, .. } => definition(schedule, 0, 0),
+            OrchOp::Define { schedule, .. } => definition(&schedule.id, Some(schedule)),
+            OrchOp::Remove { schedule, .. } => definition(schedule, None),
             OrchOp::Trigger { schedule, target, key, params, .. } => {
                 let entry = self.schedules.get(schedule);
                 let entry = entry.filter(|entry| self.triggered_run(entry, target, key).is_none());

@@ -5,6 +5,7 @@
 
 use super::super::component::ComponentContext;
 use super::super::recovery::Recovery;
+use super::RUN_RECORDS;
 use super::state::{OrchestratorState, RunState};
 use super::workers::DriverLock;
 
@@ -12,6 +13,7 @@ impl OrchestratorState {
     pub(super) fn force_recovery(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
         self.cluster_time_ms = self.time.at(cx.now);
         self.last_run = recovery.advance(self.last_run);
+        self.recovered_revision = (cx.common.level >= RUN_RECORDS).then_some(self.last_revision);
         self.last_revision = recovery.advance(self.last_revision);
         // The lost log entries may have accepted any assigned attempt.
         for run in self.runs.values_mut().filter(|run| run.state != RunState::Due) {
@@ -44,9 +46,10 @@ impl OrchestratorState {
 
     /// Ends the runs that were waiting for a worker, because the lost log entries may have started
     /// those runs. An assigned run keeps its lease, and is handled like any run whose worker is
-    /// lost.
+    /// lost. A waiting delivery stays, because a second message does less harm than none.
     fn abandon_waiting_runs(&mut self, now_ms: i64, cx: &mut ComponentContext<'_>) {
-        let waiting = self.runs.values().filter(|run| run.state == RunState::Due);
+        let waiting =
+            self.runs.values().filter(|r| r.state == RunState::Due && r.failure.is_none());
         for run in waiting.map(|run| run.id).collect::<Vec<_>>() {
             let reason = "outcome unknown: the cluster was restored from a snapshot";
             self.finish_run(run, RunState::Lost, reason, now_ms, cx);

@@ -11,6 +11,8 @@ use crate::base::text::excerpt;
 use crate::base::{Error, Result};
 use crate::ledger::bounds::{LABELS_MAX, check_bytes, check_count};
 
+use super::failures::OWNER_ID_MAX;
+
 /// Maximum length of a schedule ID, target, task kind, budget name or idempotency key, in bytes.
 pub const NAME_MAX: usize = 128;
 /// Maximum number of tasks per schedule.
@@ -434,6 +436,10 @@ pub struct Schedule {
     /// from the time limit or the windows.
     #[n(32)]
     pub lock_ttl_ms: Option<u64>,
+    /// The task that runs when a run ends without success, or a tick is missed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cbor(n(33), decode_with = "tagged::optional")]
+    pub on_failure: Option<Task>,
 }
 
 impl Default for Schedule {
@@ -472,6 +478,7 @@ impl Default for Schedule {
             params: String::new(),
             attributes: BTreeMap::new(),
             lock_ttl_ms: None,
+            on_failure: None,
         }
     }
 }
@@ -552,6 +559,11 @@ impl Schedule {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })
     }
 
+    /// Returns the lowest version of a worker that can execute all tasks.
+    pub(super) fn lowest_version(&self) -> u32 {
+        self.tasks.iter().map(|task| task.min_version).fold(self.min_version, u32::max)
+    }
+
     /// Returns how long after its scheduled time a tick may still start, in ms.
     pub fn start_deadline(&self) -> Option<i64> {
         match (self.start_deadline_ms, self.misfire) {
@@ -592,7 +604,17 @@ impl Schedule {
             let cause = format_args!("exceeds the limit of {PARAMS_MAX} bytes");
             return Err(Error::invalid("attributes", cause));
         }
+        self.check_on_failure()?;
         self.check_tasks()
+    }
+
+    fn check_on_failure(&self) -> Result<()> {
+        let Some(second) = self.failure_schedule() else { return Ok(()) };
+        if self.id.len() > OWNER_ID_MAX {
+            let cause = format_args!("needs a schedule ID of at most {OWNER_ID_MAX} characters");
+            return Err(Error::invalid("on_failure", cause));
+        }
+        second.check_tasks().map_err(|error| Error::invalid("on_failure", error.message()))
     }
 
     fn check_interval(&self) -> Result<()> {

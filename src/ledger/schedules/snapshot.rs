@@ -44,6 +44,12 @@ pub enum OrchImage {
         /// When the global pause was last lifted, in Unix ms.
         #[n(6)]
         resumed_ms: Option<i64>,
+        /// When the latest driver took over, in Unix ms.
+        #[n(7)]
+        driver_since_ms: Option<i64>,
+        /// The last revision that survived the latest forced recovery.
+        #[n(8)]
+        recovered_revision: Option<u64>,
     },
     /// Schedules, ordered by ID.
     #[n(1)]
@@ -120,6 +126,8 @@ impl OrchestratorState {
             freed_ms: self.freed_ms,
             driver: self.driver,
             resumed_ms: self.resumed_ms,
+            driver_since_ms: self.driver_since_ms,
+            recovered_revision: self.recovered_revision,
         })?;
         let backlog = (self.backlog.runs.iter().copied().map(OrchestratorItem::OutdatedRun))
             .chain(self.backlog.listers.iter().copied().map(OrchestratorItem::DepartedLister))
@@ -169,6 +177,8 @@ impl OrchestratorState {
                 freed_ms,
                 driver,
                 resumed_ms,
+                driver_since_ms,
+                recovered_revision,
             } => {
                 [
                     self.version,
@@ -179,6 +189,8 @@ impl OrchestratorState {
                 ] = numbers;
                 (self.nominal_ms, self.counts, self.paused) = (nominal_ms, *counts, paused);
                 (self.freed_ms, self.driver, self.resumed_ms) = (freed_ms, driver, resumed_ms);
+                (self.driver_since_ms, self.recovered_revision) =
+                    (driver_since_ms, recovered_revision);
             }
             OrchImage::Items(items) => items.into_iter().for_each(|item| self.load_item(item)),
             OrchImage::Schedules(entries) => {

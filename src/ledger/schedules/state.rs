@@ -10,8 +10,10 @@ use crate::base::tagged::{self, Decode, Encode, zero_as_none};
 use crate::base::{SessionId, Token};
 
 use super::super::acl::{Caller, ClientKind};
+use super::failures::FailureNotice;
 use super::listing::TargetListing;
 use super::op::{AttemptOutcome, SkipReason};
+use super::reports::TaskDetails;
 use super::run_index::RunIndex;
 use super::schedule::{DEFINITION_BYTES_MAX, Schedule, Task};
 use super::sweep::ScheduleBacklog;
@@ -32,6 +34,8 @@ pub const ACTIVE_MAX: u64 = 5_000;
 pub const ATTEMPTS_MAX: u32 = 1_024;
 /// Maximum number of per-target watermarks in a schedule.
 pub const TARGETS_MAX: usize = 8_192;
+/// Number of ticks that one run may cause to be skipped before that is a problem.
+pub(super) const DISPLACED_TICKS_MAX: u32 = 2;
 /// Number of removed schedules that the state remembers. A cache that has missed more is reloaded.
 pub(super) const TOMBSTONES_MAX: usize = 1_024;
 
@@ -201,6 +205,12 @@ pub struct Run {
     /// [`Worker::client`] of the current or last attempt.
     #[cbor(n(27), decode_with = "tagged::optional")]
     pub client: Option<ClientKind>,
+    /// The number of the current attempt's latest report.
+    #[n(28)]
+    pub report_number: Option<u64>,
+    /// What the run delivers, if it belongs to a failure schedule.
+    #[cbor(n(29), decode_with = "tagged::optional")]
+    pub failure: Option<Box<FailureNotice>>,
 }
 
 /// An entry in a schedule's history: a finished run, or a range of skipped ticks.
@@ -251,6 +261,9 @@ pub struct HistoryRecord {
     /// and did not succeed.
     #[n(12)]
     pub tasks: BTreeMap<String, TaskState>,
+    /// All tasks, in definition order. Only the latest runs keep them.
+    #[cbor(n(13), decode_with = "tagged::optional")]
+    pub task_details: Option<Vec<TaskDetails>>,
 }
 
 /// A pause, during which no run starts.
@@ -341,12 +354,25 @@ impl Worker {
         self.prefixes.iter().any(|prefix| id.starts_with(prefix))
     }
 
+    pub(super) fn missing_label<'a>(&self, of: &'a Schedule) -> Option<(&'a String, &'a String)> {
+        of.requires.iter().find(|(label, value)| self.labels.get(*label) != Some(value))
+    }
+
+    /// Returns whether a schedule's labels and the ACL select the worker. They say where the
+    /// schedule should run, whereas handlers and versions say where it can.
+    pub(super) fn is_selected(&self, schedule: &Schedule) -> bool {
+        self.may_run(&schedule.id) && self.missing_label(schedule).is_none()
+    }
+
     /// Returns whether the worker lacks the labels, the version or the permission for a schedule.
     pub(super) fn is_excluded(&self, schedule: &Schedule) -> bool {
-        !self.may_run(&schedule.id)
-            || self.version < schedule.min_version
-            || schedule.tasks.iter().any(|task| self.version < task.min_version)
-            || schedule.requires.iter().any(|(label, value)| self.labels.get(label) != Some(value))
+        !self.is_selected(schedule) || self.version < schedule.lowest_version()
+    }
+
+    /// Returns whether the worker makes its node a target of a per-node schedule. One of the
+    /// handlers suffices, so that a node which lacks the others is missed.
+    pub fn makes_target(&self, schedule: &Schedule) -> bool {
+        !self.is_excluded(schedule) && schedule.tasks.iter().any(|task| self.handles(task))
     }
 
     /// Returns whether the worker can take another run.
@@ -398,7 +424,7 @@ pub struct SkipCounts {
 }
 
 impl SkipCounts {
-    fn count(&mut self, reason: SkipReason, ticks: u64) {
+    pub(super) fn count(&mut self, reason: SkipReason, ticks: u64) {
         let counter = match reason {
             SkipReason::Misfire => &mut self.misfire,
             SkipReason::Deadline => &mut self.deadline,
@@ -566,12 +592,16 @@ pub struct OrchestratorState {
     /// When a worker, a budget or a driver last became available, in Unix ms.
     pub(super) freed_ms: Option<i64>,
     pub(super) driver: DriverLock,
+    /// When the latest driver took over, in Unix ms.
+    pub(super) driver_since_ms: Option<i64>,
     pub(super) time: ClusterTime,
     /// Cluster time of the operation being applied, in Unix ms. Derived from `time`.
     pub(super) cluster_time_ms: i64,
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
     pub(super) last_revision: u64,
+    /// The last revision that survived the latest forced recovery.
+    pub(super) recovered_revision: Option<u64>,
     /// The history digest: an order-sensitive hash of all run starts and outcomes. The events
     /// themselves are not stored in it.
     pub(super) history_digest: u64,
@@ -654,6 +684,7 @@ impl Run {
     pub(super) fn definition_bytes(&self) -> u64 {
         encoded_size(&self.definition)
             + self.params.as_ref().map_or(0, |params| params.len() as u64)
+            + self.failure.as_ref().map_or(0, |notice| tagged::length(notice) as u64)
     }
 }
 
@@ -699,6 +730,12 @@ impl OrchestratorState {
         self.common_version = self.version;
     }
 
+    /// Returns the longest pause that holds a schedule at `now_ms`: its own, or the global one.
+    pub(super) fn pause<'a>(&'a self, entry: &'a ScheduleEntry, now_ms: i64) -> Option<&'a Pause> {
+        let pauses = [&self.paused, &entry.paused].into_iter().flatten();
+        pauses.filter(|pause| pause.until_ms > now_ms).max_by_key(|pause| pause.until_ms)
+    }
+
     /// Returns the active runs of a schedule, ordered by ID.
     pub(super) fn runs_in<'a>(&'a self, entry: &'a ScheduleEntry) -> impl Iterator<Item = &'a Run> {
         entry.active.iter().filter_map(|id| self.runs.get(id))
@@ -710,105 +747,5 @@ impl OrchestratorState {
         entry: &'a ScheduleEntry,
     ) -> impl Iterator<Item = &'a Run> {
         self.run_index.assigned(&entry.definition.id).filter_map(|id| self.runs.get(&id))
-    }
-
-    /// Mixes an event into the history digest.
-    pub(super) fn update_history_digest(&mut self, schedule: &str, target: &str, words: [u64; 5]) {
-        let mut mix = |word: u64| {
-            // Folded multiplication, as in wyhash.
-            let product = u128::from(self.history_digest ^ word ^ 0x9e37_79b9_7f4a_7c15)
-                * u128::from(0xe703_7ed1_a0b4_28dbu64);
-            self.history_digest = (product as u64) ^ ((product >> 64) as u64).rotate_left(29);
-        };
-        for text in [schedule, target] {
-            mix(text.len() as u64);
-            for chunk in text.as_bytes().chunks(8) {
-                let mut word = [0; 8];
-                word[..chunk.len()].copy_from_slice(chunk);
-                mix(u64::from_le_bytes(word));
-            }
-        }
-        words.into_iter().for_each(mix);
-    }
-
-    /// Adds a record to the counters and the history digest.
-    pub(super) fn count_result(&mut self, schedule: &str, record: &HistoryRecord) {
-        match record.state {
-            RunState::Succeeded => self.counts.succeeded += 1,
-            RunState::Cancelled => self.counts.cancelled += 1,
-            RunState::Skipped => {
-                self.counts.skipped = self.counts.skipped.saturating_add(record.count);
-                self.counts.reasons.locked += u64::from(record.run.is_some());
-            }
-            RunState::Missed => {
-                self.counts.missed = self.counts.missed.saturating_add(record.count)
-            }
-            state => {
-                self.counts.failed += 1;
-                self.counts.stuck += u64::from(state == RunState::Stuck);
-            }
-        }
-        let words = [
-            record.tick_ms as u64,
-            record.run.unwrap_or(0),
-            u64::from(record.attempt),
-            record.token.map_or(0, |token| token.0),
-            record.state as u64,
-        ];
-        self.update_history_digest(schedule, &record.target, words);
-    }
-
-    pub(super) fn add_to_history(&mut self, schedule: &str, record: HistoryRecord) {
-        self.count_result(schedule, &record);
-        let Some(entry) = self.schedules.get_mut(schedule) else { return };
-        if entry.history.len() == HISTORY_MAX
-            && let Some(evicted) = entry.history.pop_front()
-        {
-            if let Some(run) = evicted.run {
-                self.finished.remove(&run);
-            }
-            entry.is_history_truncated = true;
-        }
-        if let Some(run) = record.run {
-            self.finished.insert(run, schedule.to_owned());
-        }
-        entry.history.push_back(record);
-    }
-
-    /// Adds a history record for ticks that were skipped without a run.
-    #[allow(clippy::too_many_arguments)]
-    pub(super) fn record_skipped(
-        &mut self,
-        schedule: &str,
-        target: &str,
-        tick_ms: i64,
-        count: u64,
-        reason: SkipReason,
-        now_ms: i64,
-    ) {
-        self.counts.reasons.count(reason, count);
-        let state = match reason {
-            SkipReason::Misfire | SkipReason::Deadline | SkipReason::WindowClosed => {
-                RunState::Missed
-            }
-            _ => RunState::Skipped,
-        };
-        let record = HistoryRecord {
-            run: None,
-            target: target.to_owned(),
-            tick_ms,
-            count,
-            state,
-            reason: reason.as_str().to_owned(),
-            attempt: 0,
-            token: None,
-            node: None,
-            key: None,
-            started_ms: None,
-            ended_ms: now_ms,
-            tasks: BTreeMap::new(),
-        };
-        self.record_result(schedule, &record);
-        self.add_to_history(schedule, record);
     }
 }

@@ -11,6 +11,7 @@ use crate::base::tagged::{self, Decode, Encode};
 use super::cost::Work;
 use super::health::ScheduleProblem;
 use super::listing::ListingStatus;
+use super::obstacle::StartCheck;
 use super::query::take_page;
 use super::state::{OrchCounts, OrchestratorState, Pause, RunBudget, Worker};
 
@@ -115,7 +116,7 @@ impl OrchestratorState {
             schedules: self.schedules.len() as u64,
             runs: self.runs.len() as u64,
             due: (self.runs.len() - self.assignments.len()) as u64,
-            paused: self.paused.clone(),
+            paused: self.paused.clone().filter(|pause| pause.until_ms > self.time.at(now)),
             counts: self.counts,
             nominal_ms: self.nominal_ms,
             history_digest: format!("{:016x}", self.history_digest),
@@ -145,9 +146,9 @@ impl OrchestratorState {
         let (mut spent, mut entries) = (Work::ZERO, self.schedules_after(after).peekable());
         while let Some(entry) = entries.next() {
             let id = &entry.definition.id;
-            let search = self.search_worker(&entry.definition, &mut spent);
-            let problems = self.problems(entry, search, now, &mut spent);
-            spent += Work::rows(20 + problems.len()) + entry.work_on_targets();
+            let mut check = StartCheck::new(self, entry, now);
+            let problems = check.problems();
+            spent += check.spent + Work::rows(20 + problems.len()) + entry.work_on_targets();
             status.problems.extend((!problems.is_empty()).then(|| (id.clone(), problems)));
             status
                 .future_watermarks

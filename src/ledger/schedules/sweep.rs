@@ -51,7 +51,7 @@ pub struct Sweep {
     /// The nodes whose join times that step has moved.
     #[n(2)]
     pub(super) rejoined: BTreeSet<String>,
-    /// The nodes that a per-node schedule may now exclude.
+    /// The nodes that a per-node schedule may now exclude, or have as targets.
     #[n(3)]
     pub(super) nodes: BTreeSet<String>,
     /// The generated names that have registered again.
@@ -128,7 +128,7 @@ impl OrchestratorState {
     fn work_off(&mut self, mut allowance: Allowance, cx: &mut ComponentContext<'_>) {
         // Each kind has its own allowance, because a client can cause one kind without end.
         self.check_permissions(&mut allowance.clone(), cx);
-        self.continue_sweeps(&mut allowance.clone());
+        self.continue_sweeps(&mut allowance.clone(), cx);
         self.reassign_listings(&mut allowance.clone(), cx);
         while let Some(&run) = self.backlog.runs.first()
             && allowance.take(self.work_to_end(run))
@@ -165,7 +165,7 @@ impl OrchestratorState {
         }
     }
 
-    fn continue_sweeps(&mut self, allowance: &mut Allowance) {
+    fn continue_sweeps(&mut self, allowance: &mut Allowance, cx: &mut ComponentContext<'_>) {
         while let Some(mut sweep) = self.backlog.sweeps.pop_front() {
             let processes = match sweep.nodes.len() {
                 0..=COUNTED_NODES_MAX => sweep
@@ -181,7 +181,7 @@ impl OrchestratorState {
                     return self.backlog.sweeps.push_front(sweep);
                 }
                 let id = entry.definition.id.clone();
-                self.visit(&id, &sweep);
+                self.visit(&id, &sweep, cx);
                 sweep.after = Some(id);
             }
         }
@@ -208,15 +208,17 @@ impl OrchestratorState {
         work
     }
 
-    fn visit(&mut self, id: &str, sweep: &Sweep) {
+    fn visit(&mut self, id: &str, sweep: &Sweep, cx: &mut ComponentContext<'_>) {
         if sweep.rewinds {
             self.rewind_schedule(id, &sweep.rejoined);
         }
         self.restore_watermarks(id, &sweep.returned);
-        let excluded = self.excluded_nodes(&self.schedules[id], sweep.nodes.iter());
+        let excluded =
+            self.excluded_nodes(&self.schedules[id], sweep.nodes.iter(), cx.common.level);
         self.forget_nodes(id, &excluded);
+        self.enroll_nodes(id, Some(&sweep.nodes), cx);
         if sweep.resets {
-            self.reset_schedule(id);
+            self.reset_schedule(id, cx.common.level);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::base::CollectTree;
 use crate::base::tagged::{self, Decode, Encode};
 
+use super::reports::ReportedTask;
 use super::schedule::{Schedule, Task};
 
 /// Stored result and checkpoint of one task of a run.
@@ -21,13 +22,17 @@ pub struct TaskRecord {
     #[serde(skip)]
     #[n(2)]
     pub checkpoint_number: Option<u64>,
+    /// What a worker has last reported of the task.
+    #[serde(skip)]
+    #[cbor(n(3), decode_with = "tagged::optional")]
+    pub reported: Option<Box<ReportedTask>>,
 }
 
-/// State of a task.
+/// State of a task. Release 0.3 cannot decode the last two, so only newer fields contain them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// The task is running or has not started.
+    /// No start of the task has been reported.
     #[n(0)]
     Pending,
     /// The task succeeded.
@@ -39,6 +44,12 @@ pub enum TaskState {
     /// The task was skipped because a required dependency failed or was skipped.
     #[n(3)]
     UpstreamFailed,
+    /// The task has started, and is running or waits for a retry.
+    #[n(4)]
+    Running,
+    /// The task's attempt ended before the task did.
+    #[n(5)]
+    Interrupted,
 }
 
 /// Returns the state of each task, in definition order.

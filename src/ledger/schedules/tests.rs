@@ -220,7 +220,8 @@ fn driver_reads_only_the_runs_that_can_be_next() {
     };
     let (token, _) = (assign(1), assign(30));
     let end = AttemptOutcome::Postponed { retry_ms: 10_000 };
-    let postpone = OrchOp::Finish { run: 1, token, end, message: String::new(), now_ms: NOW_MS };
+    let postpone =
+        OrchOp::Finish { run: 1, token, end, message: String::new(), now_ms: NOW_MS, report: None };
     assert_eq!(fixture.execute(worker, postpone), OrchOutcome::Done);
     let clock_ms = fixture.ledger.clock_ms();
     let read =

@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{CollectTree, SessionId};
+use crate::base::{CollectTree, FeatureLevel, SessionId};
 
 use super::super::acl::ClientKind;
 use super::super::component::ComponentContext;
@@ -270,6 +270,8 @@ impl OrchestratorState {
         if is_full_rewind {
             entry.created_ms = current_ms;
         }
+        let enrollments = entry.targets.values_mut().filter_map(|t| t.enrolled_ms.as_mut());
+        enrollments.for_each(|at_ms| *at_ms = current_ms.min(*at_ms));
         let ahead = entry.watermarks.iter().filter(|(target, watermark)| {
             **watermark > latest || is_full_rewind || new_workers.contains(*target)
         });
@@ -391,19 +393,19 @@ impl OrchestratorState {
 
     /// Lowers every future watermark to the current time, in one schedule or in all schedules. This
     /// also forgets the early ticks, so a tick that has already started can then run a second time.
-    pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchOutcome {
+    pub(super) fn reset(&mut self, schedule: Option<&str>, level: FeatureLevel) -> OrchOutcome {
         match schedule {
             Some(id) if !self.schedules.contains_key(id) => return OrchOutcome::NotFound,
-            Some(id) => self.reset_schedule(id),
+            Some(id) => self.reset_schedule(id, level),
             None => self.backlog.next_sweep().resets = true,
         }
         OrchOutcome::Done
     }
 
-    pub(super) fn reset_schedule(&mut self, id: &str) {
+    pub(super) fn reset_schedule(&mut self, id: &str, level: FeatureLevel) {
         let current_ms = self.cluster_time_ms;
         self.early.remove(id);
-        self.reset_targets(id);
+        self.reset_targets(id, level);
         if let Some(entry) = self.schedules.get_mut(id) {
             entry.created_ms = entry.created_ms.min(current_ms);
             entry.forgotten_ms = entry.forgotten_ms.map(|ms| ms.min(current_ms));

@@ -40,6 +40,13 @@ pub struct WorkerView {
     /// The schedules whose targets the session must list, or the first page of them.
     #[n(5)]
     pub listings: Vec<Schedule>,
+    /// A value that changes with each forced recovery, even between two restores of one snapshot.
+    /// A member of release 0.3 leaves it out.
+    #[n(6)]
+    pub recovery: Option<Token>,
+    /// The last revision of a schedule that survived it, unless the ledger's level was below 4.
+    #[n(7)]
+    pub recovered_revision: Option<u64>,
 }
 
 /// What can change while a worker executes an attempt.
@@ -69,6 +76,8 @@ impl OrchestratorState {
             attempts: runs().filter_map(|run| self.assigned_attempt(run)).collect(),
             new_runs: take_page(runs().filter(|run| run.token > query.after).cloned()),
             listings: take_page(self.listings_asked_of(query.session).cloned()),
+            recovery: None,
+            recovered_revision: self.recovered_revision,
         }
     }
 

@@ -8,6 +8,7 @@ use crate::base::{CollectTree, SessionId};
 use super::super::acl::{AclTable, Caller, ClientKind, Item};
 use super::super::bounds::KINDS_MAX;
 use super::super::component::ComponentContext;
+use super::RUN_RECORDS;
 use super::op::{OrchInvalidReason, OrchOutcome};
 use super::schedule::{NAME_MAX, Schedule, check_labels, is_name};
 use super::state::{OrchestratorState, Worker};
@@ -184,6 +185,7 @@ impl OrchestratorState {
             is_superseded: false,
             changed: self.version,
         };
+        let has_new_kinds = registered.is_some_and(|old| old.kinds != worker.kinds);
         if is_new {
             // A restart looks like a second process with the same name. The earlier ones show
             // which it is, by reporting their clocks if they are alive.
@@ -202,7 +204,7 @@ impl OrchestratorState {
         if self.first_seen.len() > NAMES_MAX {
             self.first_seen.retain(|name, _| self.nodes.contains_key(name));
         }
-        if is_new {
+        if is_new || (has_new_kinds && cx.common.level >= RUN_RECORDS) {
             self.backlog.next_sweep().nodes.insert(name);
         }
         self.note_freed();
@@ -267,6 +269,9 @@ impl OrchestratorState {
         }
         self.cluster_time_ms = self.time.at(cx.now);
         self.driver = if is_held { DriverLock::Held } else { DriverLock::Free { since: cx.now } };
+        if is_held && cx.common.level >= RUN_RECORDS {
+            self.driver_since_ms = Some(self.cluster_time_ms);
+        }
         self.note_freed();
         self.version += 1;
         let candidates = self.time.reports.iter().filter(|(_, report)| report.may_drive);

@@ -10,7 +10,7 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     self, HistoryRecord, OrchInvalidReason, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult,
-    OrchestratorStatus, Schedule, ScheduleInfo, is_name,
+    OrchestratorStatus, Schedule, ScheduleInfo, is_name, next_start, owner_of_failure_schedule,
 };
 use crate::orchestrator::planner::parse;
 
@@ -40,12 +40,20 @@ pub(super) fn unknown_run_error(run: u64) -> Error {
     Error::new(Status::NotFound, format!("run {run} does not exist, or has left the history"))
 }
 
+/// Rejects the ID of a schedule that only the ledger writes and triggers.
+fn check_not_derived(id: &str) -> Result<()> {
+    let Some(owner) = owner_of_failure_schedule(id) else { return Ok(()) };
+    let (id, owner) = (excerpt(id), excerpt(owner));
+    let cause = format_args!("{id:?} belongs to schedule {owner:?}; change its on_failure instead");
+    Err(Error::invalid("schedule", cause))
+}
+
 impl OrchestratorCore {
     /// Describes the unsafe options that are enabled.
     pub(super) fn unsafe_options(&self) -> Vec<String> {
         let mut enabled = Vec::new();
         if self.options.lock_only {
-            enabled.push(match &*lock(&self.locks) {
+            enabled.push(match lock(&self.callbacks).locks {
                 Some(_) => "lock_only: nodes coordinate only through a lock, so a tick can run \
                      on several nodes"
                     .to_owned(),
@@ -106,14 +114,16 @@ impl Orchestrator {
             ));
         }
         self.start_working()?;
-        lock(&core.handlers).insert(kind.to_owned(), handler);
+        let replaced = lock(&core.callbacks).handlers.insert(kind.to_owned(), handler);
+        // Its destructor is host code, which must not run under the mutex.
+        drop(replaced);
         core.wake.raise();
         Ok(())
     }
 
     /// Returns the task kinds that have a handler on this node.
     pub fn handlers(&self) -> Vec<String> {
-        lock(&self.0.core.handlers).keys().cloned().collect()
+        lock(&self.0.core.callbacks).handlers.keys().cloned().collect()
     }
 
     /// Creates or replaces a schedule and returns its revision. Writing an identical definition
@@ -141,6 +151,7 @@ impl Orchestrator {
     /// [`Status::InvalidArgument`], naming the field.
     pub fn validate(&self, schedule: &Schedule) -> Result<()> {
         self.core()?;
+        check_not_derived(&schedule.id)?;
         schedule.validate()?;
         self.check_lock(schedule)
     }
@@ -164,6 +175,7 @@ impl Orchestrator {
 
     fn write(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         let core = self.core()?;
+        core.worker.lock().declarations.forget(&schedule.id);
         let op = OrchOp::Define {
             schedule: Box::new(schedule.clone()),
             expected,
@@ -197,6 +209,8 @@ impl Orchestrator {
     /// [`Status::NotFound`] if the schedule does not exist; [`Status::Conflict`] as for
     /// [`Orchestrator::put`].
     pub fn remove(&self, id: &str, expected: Option<u64>) -> Result<()> {
+        check_not_derived(id)?;
+        self.core()?.worker.lock().declarations.forget(id);
         match self.core()?.execute(OrchOp::Remove { schedule: id.to_owned(), expected })? {
             OrchOutcome::Done => Ok(()),
             OrchOutcome::NotFound | OrchOutcome::StaleRevision { current: None } => {
@@ -251,6 +265,7 @@ impl Orchestrator {
     /// is specified for a singleton schedule, or if none is specified for another one.
     pub fn run_now(&self, id: &str, options: &RunNow) -> Result<u64> {
         let core = self.core()?;
+        check_not_derived(id)?;
         let op = OrchOp::Trigger {
             schedule: id.to_owned(),
             target: options.target.clone(),
@@ -361,7 +376,7 @@ impl Orchestrator {
     }
 
     /// Rewinds the watermarks that lie in the future, for one schedule or for all schedules if `id`
-    /// is `None`. Also forgets past failures, and the nodes that are no longer workers.
+    /// is `None`. Also forgets past failures, and the nodes that no worker makes a target any more.
     ///
     /// Use this if a wall clock ran ahead and caused future ticks to be started or skipped. Without
     /// a reset, the schedule stays idle until real time passes those ticks. After the reset, those
@@ -389,8 +404,8 @@ impl Orchestrator {
         }
     }
 
-    /// Returns up to `count` fire times of a schedule after `after_ms`, in Unix ms. `None` means
-    /// the current time.
+    /// Returns up to `count` ticks of a schedule after `after_ms`, in Unix ms, without those that
+    /// its windows and blackouts exclude. `None` means the current time.
     ///
     /// # Errors
     /// [`Status::NotFound`] if the schedule does not exist.
@@ -402,10 +417,13 @@ impl Orchestrator {
             ));
         }
         let core = self.core()?;
-        let calendar = Calendar::new(&self.schedule(id)?.definition)?;
+        let definition = self.schedule(id)?.definition;
+        let calendar = Calendar::new(&definition)?;
         let mut at = after_ms.unwrap_or_else(|| core.cluster_time_ms());
         let mut fires = Vec::new();
-        while let Some(tick) = calendar.next(at).filter(|_| fires.len() < count) {
+        while fires.len() < count
+            && let Some(tick) = next_start(&definition, &calendar, None, at)
+        {
             fires.push(tick);
             at = tick;
         }

@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
-use crate::base::sync::lock;
-use crate::base::{Error, Result, SessionId, Status};
+use crate::base::{Error, Moment, Result, SessionId, Status};
 use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome};
 
 /// A step of the wall clock by more than this triggers a new report, in ms.
@@ -48,55 +47,76 @@ struct SentReport {
     local_ms: i64,
 }
 
-impl OrchestratorCore {
-    /// Returns this node's estimate of cluster time, in Unix ms.
-    pub(super) fn cluster_time_ms(&self) -> i64 {
-        let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
-        let reporting = lock(&self.clock_report);
-        let extrapolated = local_ms.saturating_add(reporting.base_ms);
+fn uptime_ms(now: Moment) -> i64 {
+    i64::try_from(now.boottime_ns / NS_PER_MS).unwrap_or(i64::MAX)
+}
+
+impl WallClockReport {
+    /// Returns the estimate of cluster time at `now`, when the wall clock reads `wall_ms`.
+    pub(super) fn cluster_time_ms(&self, wall_ms: i64, now: Moment) -> i64 {
+        let extrapolated = uptime_ms(now).saturating_add(self.base_ms);
         // Do not trust a step of the wall clock until this node has reported the new time to the
         // ledger. Use the earlier of the old and new times, because a late tick is safer than an
         // early one.
         let has_unreported_step =
-            reporting.confirmed_session.0 != 0 && wall_ms.abs_diff(extrapolated) > MAX_DRIFT_MS;
+            self.confirmed_session.0 != 0 && wall_ms.abs_diff(extrapolated) > MAX_DRIFT_MS;
         // `ahead_ms` describes the clock as it was reported. If the clock has since moved towards
         // cluster time, by however little, the correction would overshoot.
-        let is_corrected = reporting.ahead_ms != 0;
+        let is_corrected = self.ahead_ms != 0;
         if has_unreported_step || is_corrected {
-            return extrapolated.min(wall_ms).saturating_sub(reporting.ahead_ms);
+            return extrapolated.min(wall_ms).saturating_sub(self.ahead_ms);
         }
         wall_ms
     }
 
+    /// Returns whether `report` must be sent, and then counts it as in flight.
+    fn begin(&mut self, report: SentReport, is_asked: bool) -> bool {
+        let SentReport { session, wall_ms, local_ms } = report;
+        let is_due = is_asked
+            || self.confirmed_session != session
+            || wall_ms.abs_diff(local_ms.saturating_add(self.base_ms)) > MAX_DRIFT_MS
+            || local_ms >= self.sent_ms + REPORT_INTERVAL_MS;
+        let must_send = is_due && !self.is_in_flight && local_ms >= self.retry_ms;
+        self.is_in_flight |= must_send;
+        must_send
+    }
+
+    /// Records the end of a report. `cluster_ms` is its answer, or `None` if it has failed.
+    fn end(&mut self, report: SentReport, cluster_ms: Option<i64>, now: Moment) {
+        let now_ms = uptime_ms(now);
+        self.is_in_flight = false;
+        let Some(cluster_ms) = cluster_ms else {
+            self.retry_ms = now_ms + RETRY_INTERVAL_MS;
+            return;
+        };
+        // The ledger has read cluster time at some moment between the report and the response.
+        let least_ms = report.wall_ms.saturating_sub(cluster_ms);
+        let most_ms = least_ms.saturating_add(now_ms - report.local_ms);
+        let is_skewed = least_ms > MAX_SKEW_MS || most_ms < -MAX_SKEW_MS;
+        self.ahead_ms = if is_skewed { most_ms } else { 0 };
+        self.base_ms = report.wall_ms.saturating_sub(report.local_ms);
+        (self.confirmed_session, self.sent_ms) = (report.session, report.local_ms);
+    }
+}
+
+impl OrchestratorCore {
     /// Returns whether the ledger has a clock report from this node's current session.
     pub(super) fn has_reported_clock(&self) -> bool {
         let session = self.session.id();
-        session.0 != 0 && lock(&self.clock_report).confirmed_session == session
-    }
-
-    fn uptime_ms(&self) -> i64 {
-        i64::try_from(self.now().boottime_ns / NS_PER_MS).unwrap_or(i64::MAX)
+        session.0 != 0 && self.worker.lock().clock_report.confirmed_session == session
     }
 
     /// Reports this node's wall clock if that is due, or if the ledger has asked for it. Does not
     /// wait for the response.
     pub(super) fn report_time_if_due(self: &Arc<Self>, is_asked: bool) {
-        let (session, wall_ms, local_ms) = (self.session.id(), self.wall_ms(), self.uptime_ms());
-        if self.is_closed() || session == SessionId::default() {
+        let (session, wall_ms) = (self.session.id(), self.worker.wall_ms());
+        let report = SentReport { session, wall_ms, local_ms: uptime_ms(self.now()) };
+        if self.is_closed()
+            || session == SessionId::default()
+            || !self.worker.lock().clock_report.begin(report, is_asked)
+        {
             return;
         }
-        {
-            let mut last = lock(&self.clock_report);
-            let is_due = is_asked
-                || last.confirmed_session != session
-                || wall_ms.abs_diff(local_ms.saturating_add(last.base_ms)) > MAX_DRIFT_MS
-                || local_ms >= last.sent_ms + REPORT_INTERVAL_MS;
-            if !is_due || last.is_in_flight || local_ms < last.retry_ms {
-                return;
-            }
-            last.is_in_flight = true;
-        }
-        let report = SentReport { session, wall_ms, local_ms };
         self.submit_with_callback(
             session,
             OrchOp::Time { now_ms: wall_ms },
@@ -105,28 +125,17 @@ impl OrchestratorCore {
     }
 
     fn on_report_response(&self, report: SentReport, response: Result<OrchOutcome>) {
-        let now_ms = self.uptime_ms();
-        let mut last = lock(&self.clock_report);
-        last.is_in_flight = false;
-        let Ok(OrchOutcome::Time { cluster_ms }) = response else {
-            last.retry_ms = now_ms + RETRY_INTERVAL_MS;
-            drop(last);
-            let (node, error) = (self.session.name(), response.map_or_else(|e| e, Error::from));
-            self.session.context.log_denial(&error);
-            // Without a report, the node never becomes a worker.
-            if error.status() == Status::Limit {
-                return tracing::warn!(node, %error, "cannot register as a worker");
-            }
-            return tracing::debug!(node, %error, "cannot report this node's clock");
-        };
-        // The ledger has read cluster time at some moment between the report and the response.
-        let least_ms = report.wall_ms.saturating_sub(cluster_ms);
-        let most_ms = least_ms.saturating_add(now_ms - report.local_ms);
-        let is_skewed = least_ms > MAX_SKEW_MS || most_ms < -MAX_SKEW_MS;
-        last.ahead_ms = if is_skewed { most_ms } else { 0 };
-        last.base_ms = report.wall_ms.saturating_sub(report.local_ms);
-        (last.confirmed_session, last.sent_ms) = (report.session, report.local_ms);
-        drop(last);
-        self.wake.raise();
+        let answer = response.and_then(|outcome| match outcome {
+            OrchOutcome::Time { cluster_ms } => Ok(cluster_ms),
+            other => Err(Error::from(other)),
+        });
+        self.worker.lock().clock_report.end(report, answer.as_ref().ok().copied(), self.now());
+        let (Err(error), node) = (answer, self.session.name()) else { return self.wake.raise() };
+        self.session.context.log_denial(&error);
+        // Without a report, the node never becomes a worker.
+        if error.status() == Status::Limit {
+            return tracing::warn!(node, %error, "cannot register as a worker");
+        }
+        tracing::debug!(node, %error, "cannot report this node's clock");
     }
 }

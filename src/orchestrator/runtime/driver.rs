@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use super::OrchestratorCore;
 use super::reads::{QueryProgress, WatchedQuery};
+use super::{LedgerFollower, OrchestratorCore};
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Result, Token};
@@ -103,7 +103,7 @@ impl ElectedPlanner for ScheduleDriver {
         let local_ms = core.local_ms();
         let wall_ms = core.cluster_time_ms();
         self.planned_ms = self.planned_ms.max(wall_ms);
-        let is_held = |id: &str| lock(&core.declarations).is_unwritten(id);
+        let is_held = |id: &str| core.worker.lock().declarations.is_unwritten(id);
         let plan = self.planner.plan_except(&is_held, wall_ms, local_ms);
         let now_ms = self.planner.now_ms(wall_ms);
         let until_ns = |at_ms: i64| ((at_ms - now_ms).max(0) as u64).saturating_mul(NS_PER_MS);
@@ -125,14 +125,14 @@ impl ElectedPlanner for ScheduleDriver {
         for (op, response) in ops.iter().zip(responses) {
             match response {
                 Ok(response) => {
-                    let mut metrics = lock(&core.metrics);
+                    let mut state = core.worker.lock();
                     if !matches!(op, OrchOp::RequestTargets { .. }) {
-                        metrics.record_response(response_label(response));
+                        state.metrics.record_response(response_label(response));
                     }
                     if let OrchOutcome::Claimed { .. } = response {
-                        metrics.claims.record(latency_ms);
+                        state.metrics.claims.record(latency_ms);
                     }
-                    drop(metrics);
+                    drop(state);
                     follow_ups.extend(self.planner.on_response(op, response, wall_ms));
                 }
                 Err(error) => {
@@ -156,10 +156,10 @@ impl ElectedPlanner for ScheduleDriver {
 impl OrchestratorCore {
     /// Dispatches the work that is due. Returns the time until the next round, in ns.
     pub(super) fn drive_step(&self) -> u64 {
-        let view = lock(&self.view).as_ref().map(|view| (view.may_drive, view.has_driver));
-        let mut election = lock(&self.election);
-        // Check under the election mutex. `close` sets the `closed` flag before it takes the mutex
-        // to resign, so this node cannot be re-elected afterwards.
+        let LedgerFollower { view, election } = &mut *lock(&self.follower);
+        let view = view.as_ref().map(|view| (view.may_drive, view.has_driver));
+        // Check under the election's mutex. `close` marks the worker as closed before it takes that
+        // mutex to resign, so this node cannot be re-elected afterwards.
         if self.is_closed() || !self.options.drive {
             return u64::MAX;
         }

@@ -7,14 +7,15 @@
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known targets stay in use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
+use super::attempt::AttemptId;
 use super::group_targets::group_targets;
 use super::phase::{HostResult, POSTPONE_MS, RunOutcome};
-use super::{HostTopology, Orchestrator, OrchestratorCore, Precondition};
+use super::run_lock::RunLockService;
+use super::{Handler, HostTopology, Orchestrator, OrchestratorCore, Precondition};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, tagged};
 use crate::ledger::schedules::{
@@ -24,15 +25,27 @@ use crate::ledger::schedules::{
 
 /// Maximum number of concurrent precondition checks. A hung check keeps counting against this
 /// limit.
-const MAX_CONCURRENT_CHECKS: u32 = 64;
+const MAX_CONCURRENT_CHECKS: usize = 64;
 
 /// Target names, each with the names of the nodes that hold the target.
 pub type TargetList = Vec<(String, Vec<String>)>;
 
-/// The topology callback, and the ledger's requests for its results.
+/// The host's code. It is apart from the worker's state, which a handler keeps alive, because a
+/// callback may in turn own that handler's context.
+#[derive(Default)]
+pub(super) struct HostCallbacks {
+    pub(super) handlers: BTreeMap<String, Handler>,
+    pub(super) preconditions: Vec<Arc<Precondition>>,
+    /// Each check of the preconditions holds a clone until it ends, or is dropped without running.
+    check_slot: Arc<()>,
+    topology: Option<Arc<HostTopology>>,
+    /// Lock service for the optional lock around each run.
+    pub(super) locks: Option<Arc<RunLockService>>,
+}
+
+/// The ledger's requests for the results of the topology callback.
 #[derive(Default)]
 pub(super) struct TargetLister {
-    topology: Option<Arc<HostTopology>>,
     /// The requests for which the callback has yet to be called.
     requested: Vec<Schedule>,
     /// The IDs of the schedules whose request the ledger has no answer to yet. A callback that
@@ -43,6 +56,11 @@ pub(super) struct TargetLister {
 }
 
 impl TargetLister {
+    pub(super) fn check_invariants(&self) {
+        let is_in_progress = |schedule: &Schedule| self.in_progress.contains(&schedule.id);
+        assert!(self.requested.iter().all(is_in_progress), "a request lasts until its answer");
+    }
+
     pub(super) fn add_requests(&mut self, schedules: Vec<Schedule>) {
         for schedule in schedules {
             if self.in_progress.insert(schedule.id.clone()) {
@@ -105,38 +123,29 @@ fn first_rejection(
     })
 }
 
-/// One of [`MAX_CONCURRENT_CHECKS`] slots. Dropping it frees the slot, even if the check never ran.
-struct CheckSlot(Arc<AtomicU32>);
-
-impl Drop for CheckSlot {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, SeqCst);
-    }
-}
-
 impl OrchestratorCore {
     /// Starts an asynchronous check of the host's preconditions for a run.
     pub(super) fn check_preconditions(
         self: &Arc<Self>,
-        key: (u64, u64),
+        id: AttemptId,
         schedule: &Arc<Schedule>,
         target: &str,
     ) {
-        let preconditions = lock(&self.preconditions).clone();
+        let (preconditions, slot) = {
+            let callbacks = lock(&self.callbacks);
+            (callbacks.preconditions.clone(), callbacks.check_slot.clone())
+        };
         let postponed = |message: String| {
             let end = AttemptOutcome::Postponed { retry_ms: POSTPONE_MS };
             HostResult::Rejected(RunOutcome { end, message })
         };
-        if self.precondition_checks.fetch_add(1, SeqCst) >= MAX_CONCURRENT_CHECKS {
-            self.precondition_checks.fetch_sub(1, SeqCst);
-            let result =
-                postponed(format!("{MAX_CONCURRENT_CHECKS} precondition checks are still running"));
-            lock(&self.host_results).push((key, result));
-            return self.wake.raise();
+        // The callbacks hold the original, and this check one clone.
+        if Arc::strong_count(&slot) - 2 >= MAX_CONCURRENT_CHECKS {
+            let reason = format!("{MAX_CONCURRENT_CHECKS} precondition checks are still running");
+            return self.deliver(id, postponed(reason));
         }
-        let (schedule, target, slot) =
-            (schedule.clone(), target.to_owned(), CheckSlot(self.precondition_checks.clone()));
-        self.run_blocking(key, move || {
+        let (schedule, target) = (schedule.clone(), target.to_owned());
+        self.run_blocking(id, move || {
             let returned = first_rejection(&preconditions, &schedule, &target);
             drop(slot);
             match returned {
@@ -157,10 +166,8 @@ impl OrchestratorCore {
     /// Calls the topology callback for the ledger's new requests. Returns true if it did so on this
     /// thread, because the orchestrator has no threads (manual mode).
     pub(super) fn start_listings(self: &Arc<Self>) -> bool {
-        let (topology, requested) = {
-            let mut lister = lock(&self.targets);
-            (lister.topology.clone(), std::mem::take(&mut lister.requested))
-        };
+        let requested = std::mem::take(&mut self.worker.lock().targets.requested);
+        let topology = lock(&self.callbacks).topology.clone();
         let has_listed = self.manual && !requested.is_empty();
         // Each gets a thread, so that a callback that hangs holds up no other schedule.
         for schedule in requested {
@@ -197,17 +204,17 @@ impl OrchestratorCore {
     ) {
         let session = self.session.id();
         if session == SessionId::default() || self.is_closed() {
-            lock(&self.targets).in_progress.remove(&id);
+            self.worker.lock().targets.in_progress.remove(&id);
             return;
         }
         let (schedule, is_failure) = (id.clone(), result.is_err());
         let op = match result {
             Ok(targets) => {
-                lock(&self.targets).failing.remove(&id);
+                self.worker.lock().targets.failing.remove(&id);
                 OrchOp::ListTargets { schedule, targets }
             }
             Err(reason) => {
-                if lock(&self.targets).failing.insert(id.clone()) {
+                if self.worker.lock().targets.failing.insert(id.clone()) {
                     tracing::warn!(
                         schedule,
                         reason,
@@ -225,7 +232,7 @@ impl OrchestratorCore {
             match error.filter(|error| error.status() == Status::Limit && !is_failure) {
                 Some(error) => core.send_listing(id, Err(error.message().to_owned())),
                 // If the answer was lost, the next read shows the request again.
-                None => _ = lock(&core.targets).in_progress.remove(&id),
+                None => _ = core.worker.lock().targets.in_progress.remove(&id),
             }
         });
     }
@@ -242,7 +249,7 @@ impl Orchestrator {
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].
     pub fn add_precondition(&self, precondition: Arc<Precondition>) -> Result<()> {
         self.0.core.check()?;
-        lock(&self.0.core.preconditions).push(precondition);
+        lock(&self.0.core.callbacks).preconditions.push(precondition);
         Ok(())
     }
 
@@ -261,7 +268,7 @@ impl Orchestrator {
     /// [`crate::base::Status::Closed`], [`crate::base::Status::Poisoned`].
     pub fn set_topology(&self, topology: Option<Arc<HostTopology>>) -> Result<()> {
         self.0.core.check()?;
-        let replaced = std::mem::replace(&mut lock(&self.0.core.targets).topology, topology);
+        let replaced = std::mem::replace(&mut lock(&self.0.core.callbacks).topology, topology);
         // Its destructor is host code, which must not run under the mutex.
         drop(replaced);
         Ok(())
@@ -273,7 +280,7 @@ impl Orchestrator {
 mod tests {
     use super::super::OrchestratorOptions;
     use super::*;
-    use crate::base::Config;
+    use crate::base::{Config, Token};
     use crate::node::Node;
 
     #[test]
@@ -284,7 +291,7 @@ mod tests {
         let core = &orchestrator.0.core;
         // A stopped pool drops the job, as does a pool that cannot spawn a thread.
         core.session.context.workers.stop();
-        core.check_preconditions((1, 1), &Arc::default(), "");
-        assert_eq!(core.precondition_checks.load(SeqCst), 0);
+        core.check_preconditions((1, Token(1)), &Arc::default(), "");
+        assert_eq!(Arc::strong_count(&lock(&core.callbacks).check_slot), 1);
     }
 }

@@ -3,8 +3,6 @@
 //! ThemisDB is a database with its own maintenance orchestrator, which Tenure's orchestrator can
 //! replace.
 
-use std::sync::atomic::Ordering::SeqCst;
-
 use serde_json::{Value, json};
 
 use super::api::unknown_run_error;
@@ -110,14 +108,14 @@ impl Orchestrator {
     pub fn status(&self) -> Result<Value> {
         let core = self.core()?;
         let mut status = json!(core.engine().orchestrator_status()?);
-        let metrics = lock(&core.metrics).clone();
+        let metrics = core.worker.lock().metrics.clone();
         status["node"] = json!(self.node());
-        let election = lock(&core.election);
-        let driver = election.planner();
+        let follower = lock(&core.follower);
+        let driver = follower.election.planner();
         status["is_driver"] = json!(driver.is_some());
         status["waiting"] = json!(driver.map(ScheduleDriver::waiting).unwrap_or_default());
-        drop(election);
-        status["running"] = json!(lock(&core.runs).len());
+        drop(follower);
+        status["running"] = json!(core.worker.lock().unsettled().count());
         for (name, histogram) in [
             ("start_lag", &metrics.lags),
             ("claim_latency", &metrics.claims),
@@ -130,7 +128,7 @@ impl Orchestrator {
         status["zone_data"] = json!(crate::ledger::schedules::calendar::zone_data());
         status["unsafe_options"] = json!(core.unsafe_options());
         status["warnings"] = json!(self.short_ttl_warnings()?);
-        status["closed"] = json!(core.closed.load(SeqCst));
+        status["closed"] = json!(core.is_closed());
         Ok(status)
     }
 

@@ -16,33 +16,28 @@
 //! acknowledges one, it has never ended the attempt, and a new *term* of the lease begins. A
 //! handler belongs to the term in which it started, so its signal is never taken back.
 
-use std::sync::Mutex;
-
+use crate::base::Moment;
 use crate::base::clock::NS_PER_MS;
-use crate::base::sync::lock;
-use crate::base::{Clock, Moment};
 
 /// Identifies a period in which a lease was valid without a break.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaseTerm(u64);
 
-#[derive(Default)]
-struct Acknowledgement {
+/// Each `now` must be read under the worker's mutex, so that a renewal knows of any lapse that a
+/// handler has seen.
+pub(super) struct RunLease {
+    ttl_ns: u64,
+    /// When the latest acknowledged renewal was sent.
     sent: Moment,
-    /// In BOOTTIME ns.
+    /// When its acknowledgement arrived, in BOOTTIME ns.
     received_ns: u64,
     term: LeaseTerm,
 }
 
-pub(super) struct RunLease {
-    ttl_ns: u64,
-    /// The clock is read under this mutex, so that a renewal knows of any lapse that was seen.
-    latest: Mutex<Acknowledgement>,
-}
-
 impl RunLease {
     pub(super) fn new(ttl_ms: u32) -> RunLease {
-        RunLease { ttl_ns: u64::from(ttl_ms) * NS_PER_MS, latest: Mutex::default() }
+        let ttl_ns = u64::from(ttl_ms) * NS_PER_MS;
+        RunLease { ttl_ns, sent: Moment::default(), received_ns: 0, term: LeaseTerm::default() }
     }
 
     pub(super) fn renewal_period_ns(&self) -> u64 {
@@ -51,44 +46,37 @@ impl RunLease {
 
     /// To allow for clock drift, subtracts 2% of the TTL and a margin of 200 ms (at most a quarter
     /// of the TTL).
-    fn time_left_ns(&self, latest: &Acknowledgement, now: Moment) -> u64 {
+    fn time_left_ns(&self, now: Moment) -> u64 {
         let safe_ns = self.ttl_ns - self.ttl_ns / 50 - (200 * NS_PER_MS).min(self.ttl_ns / 4);
-        safe_ns.saturating_sub(latest.sent.elapsed_ns(now))
+        safe_ns.saturating_sub(self.sent.elapsed_ns(now))
     }
 
     /// Records the acknowledgement of a renewal. `sent` must precede the send, so that a slow
     /// response cannot overextend the lease.
-    pub(super) fn renewed(&self, sent: Moment, clock: &dyn Clock) {
-        let mut latest = lock(&self.latest);
+    pub(super) fn renewed(&mut self, sent: Moment, now: Moment) {
         // Never move backward if acknowledgements arrive out of order.
-        if sent.boottime_ns > latest.sent.boottime_ns {
-            let now = Moment::now(clock);
-            if self.time_left_ns(&latest, now) == 0 {
-                latest.term.0 += 1;
-            }
-            (latest.sent, latest.received_ns) = (sent, now.boottime_ns);
+        if sent.boottime_ns > self.sent.boottime_ns {
+            self.term.0 += u64::from(self.has_lapsed(now));
+            (self.sent, self.received_ns) = (sent, now.boottime_ns);
         }
     }
 
     pub(super) fn term(&self) -> LeaseTerm {
-        lock(&self.latest).term
+        self.term
     }
 
     /// Returns a conservative estimate of the time that is left of `term`, in ns.
-    pub(super) fn remaining_ns(&self, term: LeaseTerm, clock: &dyn Clock) -> u64 {
-        let latest = lock(&self.latest);
-        if latest.term == term { self.time_left_ns(&latest, Moment::now(clock)) } else { 0 }
+    pub(super) fn remaining_ns(&self, term: LeaseTerm, now: Moment) -> u64 {
+        if self.term == term { self.time_left_ns(now) } else { 0 }
     }
 
     pub(super) fn has_lapsed(&self, now: Moment) -> bool {
-        self.time_left_ns(&lock(&self.latest), now) == 0
+        self.time_left_ns(now) == 0
     }
 
     /// Returns whether the lease is valid, and no acknowledgement is overdue. A task that started
     /// on the last of a lease would be interrupted, whereas one that waits loses nothing.
     pub(super) fn is_fresh(&self, now: Moment) -> bool {
-        let latest = lock(&self.latest);
-        self.time_left_ns(&latest, now) > 0
-            && now.boottime_ns.saturating_sub(latest.received_ns) < self.ttl_ns / 2
+        !self.has_lapsed(now) && now.boottime_ns.saturating_sub(self.received_ns) < self.ttl_ns / 2
     }
 }

@@ -7,9 +7,11 @@
 //! An orchestrator has two threads. The main thread dispatches work and manages this node's
 //! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses
 //! arrive on other threads, which wake the main thread. Members and clients run the same code, but
-//! a client starts its threads only with its first handler.
+//! a client starts its threads only with its first handler. The `worker` module has the state that
+//! these threads share.
 
 mod api;
+mod attempt;
 mod clock_report;
 mod context;
 mod declarations;
@@ -19,49 +21,50 @@ mod host;
 mod json;
 mod lease;
 mod metrics;
+mod pacing;
 mod phase;
 mod reads;
+mod registration;
 mod run_lock;
 mod runner;
+mod session_locks;
 mod shutdown;
 mod simulation;
+mod tasks;
 mod themis_api;
 mod view;
+mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 pub use self::run_lock::LOCK_TTL_MARGIN_MS;
 pub use self::simulation::Simulation;
 pub use api::{LIST_MAX, RunNow};
-pub use context::{Pacing, Stop, TaskContext, TaskResult};
+pub use context::{Pacing, TaskContext, TaskResult};
 pub use host::TargetList;
+pub use phase::Stop;
 
 pub use crate::ledger::schedules::{
-    FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
-    RunState, Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow,
-    WindowClosePolicy,
+    FailureNotice, FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy,
+    RetryPolicy, RunScope, RunState, Schedule, Task, TaskDependency, Throttle, ThrottleWindow,
+    TimeWindow, WindowClosePolicy,
 };
 
-use self::clock_report::WallClockReport;
-use self::declarations::Declarations;
+use self::attempt::Attempt;
 use self::driver::ScheduleDriver;
-use self::host::TargetLister;
-use self::metrics::OrchestratorMetrics;
-use self::phase::HostResult;
-use self::run_lock::RunLockService;
-use self::runner::AttemptState;
-use self::themis_api::ChangeRateLimiter;
+use self::host::HostCallbacks;
 use self::view::SessionView;
+use self::worker::SharedWorker;
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
-use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
+use crate::base::{Config, Error, Moment, Result, SessionId, Status, process};
 use crate::engine::Engine;
-use crate::ledger::schedules::{OrchOp, OrchOutcome, WorkerSpec, check_labels};
+use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
 use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::planner_election::{PlannerElection, Proposal, propose};
@@ -137,45 +140,13 @@ impl Default for OrchestratorOptions {
     }
 }
 
-/// What can change in a worker's registration.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Registration {
-    session: SessionId,
-    /// Handlers are never removed, so their number identifies the set of task kinds.
-    kinds: usize,
-    is_draining: bool,
+/// The state with which the main thread follows the ledger. It is apart from the worker's state,
+/// because a plan can take long, and must hold up neither a handler nor a renewal.
+struct LedgerFollower {
+    /// `None` while the session is not open.
+    view: Option<SessionView>,
+    election: PlannerElection<ScheduleDriver>,
 }
-
-#[derive(Default)]
-struct WorkerRegistration {
-    confirmed: Option<Registration>,
-    is_in_flight: bool,
-    /// The session to which the ledger may assign runs, judging by the responses so far.
-    assignable: Option<SessionId>,
-}
-
-impl WorkerRegistration {
-    fn record_response(&mut self, sent: Registration, response: &Result<OrchOutcome>) {
-        self.is_in_flight = false;
-        match response.as_ref().map_err(Error::status) {
-            Ok(OrchOutcome::Done) => {
-                self.confirmed = Some(sent);
-                self.assignable = (!sent.is_draining).then_some(sent.session);
-            }
-            Err(Status::Unavailable) if !sent.is_draining => self.assignable = Some(sent.session),
-            // The ledger assigns nothing to a worker without the permission.
-            Err(Status::Forbidden) => self.assignable = None,
-            _ => {}
-        }
-    }
-
-    fn may_get_runs(&self, session: SessionId) -> bool {
-        self.is_in_flight || self.assignable == Some(session)
-    }
-}
-
-/// Result of a try, queued for the main thread: (run, token, task, result).
-type TaskCompletion = (u64, Token, usize, TaskResult);
 
 pub(crate) struct OrchestratorCore {
     session: Session,
@@ -184,36 +155,12 @@ pub(crate) struct OrchestratorCore {
     options: OrchestratorOptions,
     manual: bool,
     clock_advancer: OnceLock<Arc<ClockAdvancer>>,
-    handlers: Mutex<BTreeMap<String, Handler>>,
-    preconditions: Mutex<Vec<Arc<Precondition>>>,
-    /// Number of precondition checks in progress.
-    precondition_checks: Arc<AtomicU32>,
-    targets: Mutex<TargetLister>,
-    registration: Mutex<WorkerRegistration>,
-    clock_report: Mutex<WallClockReport>,
-    election: Mutex<PlannerElection<ScheduleDriver>>,
-    /// Lock order: after `election` and `runs`.
-    declarations: Mutex<Declarations>,
-    /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
-    runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
-    /// The schedule of each handler that has not returned, by (run, token, task). A handler can
-    /// outlast its attempt.
-    running_handlers: Mutex<BTreeMap<(u64, Token, usize), String>>,
-    /// Whether this orchestrator executes runs and may drive. It has then set the session's
-    /// `has_orchestrator` flag, and must clear it.
-    is_worker: AtomicBool,
-    task_results: Mutex<Vec<TaskCompletion>>,
-    /// Lock service for the optional lock around each run.
-    locks: Mutex<Option<Arc<RunLockService>>>,
-    /// Results of precondition checks and lock calls, queued for the main thread.
-    host_results: Mutex<Vec<((u64, u64), HostResult)>>,
-    change_limiter: Mutex<ChangeRateLimiter>,
-    /// `None` while the session is not open. Lock order: before `runs` and `clock_report`.
-    view: Mutex<Option<SessionView>>,
-    metrics: Mutex<OrchestratorMetrics>,
+    worker: Arc<SharedWorker>,
+    /// Lock order: before `worker`.
+    follower: Mutex<LedgerFollower>,
+    callbacks: Mutex<HostCallbacks>,
     wake: Arc<WakeSignal>,
     renewals: Arc<WakeSignal>,
-    closed: AtomicBool,
 }
 
 /// A session's orchestrator handle. Thread-safe; clones refer to the same orchestrator.
@@ -242,7 +189,7 @@ impl OrchestratorCore {
     /// Clears the session's `has_orchestrator` flag, so that another orchestrator can be opened on
     /// the session.
     fn release_session(&self) {
-        if self.is_worker.swap(false, SeqCst) {
+        if std::mem::take(&mut self.worker.lock().is_working) {
             self.session.state.has_orchestrator.store(false, SeqCst);
         }
     }
@@ -251,15 +198,16 @@ impl OrchestratorCore {
 impl Drop for OrchestratorCore {
     fn drop(&mut self) {
         self.release_session();
+        self.worker.lock().settle_all();
     }
 }
 
 impl Drop for OpenOrchestrator {
     fn drop(&mut self) {
-        if !self.core.closed.swap(true, SeqCst) && self.core.is_worker() {
+        if self.core.begin_close() && self.core.is_worker() {
             self.core.deregister();
         }
-        self.core.stop_all(Duration::ZERO);
+        self.core.worker.lock().stop_all(Duration::ZERO, self.core.now());
         self.core.wake.stop();
         self.core.renewals.stop();
     }
@@ -283,7 +231,7 @@ impl NodeSubsystem for OpenOrchestrator {
     }
 
     fn start_lags(&self) -> Option<DurationSummary> {
-        let metrics = lock(&self.core.metrics);
+        let metrics = &self.core.worker.lock().metrics;
         Some(metrics.lags.summary(metrics.lag_sum_ms))
     }
 }
@@ -350,32 +298,19 @@ impl Session {
     ) -> Result<Orchestrator> {
         self.context.engine.check_can_store("schedules")?;
         let wake = self.state.wake_on_open();
+        let worker = SharedWorker::new(self.context.clock.clone(), options.wall_offset_ms);
+        let election = PlannerElection::new(self.clone(), wake.clone(), manual);
         let core = Arc::new(OrchestratorCore {
             session: self.clone(),
             host: host.clone(),
             options,
             manual,
             clock_advancer: OnceLock::new(),
-            handlers: Mutex::default(),
-            preconditions: Mutex::default(),
-            precondition_checks: Arc::default(),
-            targets: Mutex::default(),
-            registration: Mutex::default(),
-            clock_report: Mutex::default(),
-            election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),
-            declarations: Mutex::default(),
-            runs: Mutex::default(),
-            running_handlers: Mutex::default(),
-            is_worker: AtomicBool::new(false),
-            task_results: Mutex::default(),
-            locks: Mutex::default(),
-            host_results: Mutex::default(),
-            change_limiter: Mutex::default(),
-            view: Mutex::default(),
-            metrics: Mutex::default(),
+            worker: Arc::new(worker),
+            follower: Mutex::new(LedgerFollower { view: None, election }),
+            callbacks: Mutex::default(),
             wake,
             renewals: Arc::default(),
-            closed: AtomicBool::new(false),
         });
         let threads = Mutex::default();
         let orchestrator = Orchestrator(Arc::new(OpenOrchestrator { core, private_node, threads }));
@@ -404,7 +339,7 @@ impl Orchestrator {
             );
             return Err(Error::new(Status::Exists, message));
         }
-        core.is_worker.store(true, SeqCst);
+        core.worker.lock().is_working = true;
         if core.manual {
             return Ok(());
         }
@@ -450,27 +385,20 @@ impl OrchestratorCore {
     }
 
     fn is_worker(&self) -> bool {
-        self.is_worker.load(SeqCst)
+        self.worker.lock().is_working
     }
 
-    /// Returns whether the worker's name is the one that a client makes up if it has neither a
-    /// `node_id` nor a certificate.
-    fn has_generated_name(&self) -> bool {
-        let node = &self.session.context;
-        node.engine.is_client()
-            && node.config.get("node_id").is_ok_and(str::is_empty)
-            && node.config.get("tls_cert").is_ok_and(str::is_empty)
-            && self.session.name() == node.id.as_str()
+    fn now(&self) -> Moment {
+        self.worker.now()
     }
 
-    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`Self::cluster_time_ms`].
-    fn wall_ms(&self) -> i64 {
-        let now_ms = i64::try_from(self.clock().realtime_ns() / NS_PER_MS).unwrap_or(i64::MAX);
-        now_ms.saturating_add(self.options.wall_offset_ms)
+    /// Returns this node's estimate of cluster time, in Unix ms.
+    fn cluster_time_ms(&self) -> i64 {
+        self.worker.lock_now().1.cluster_ms
     }
 
     fn local_ms(&self) -> u64 {
-        self.clock().monotonic_ns() / NS_PER_MS
+        self.session.context.clock.monotonic_ns() / NS_PER_MS
     }
 
     fn random(&self) -> u64 {
@@ -520,6 +448,7 @@ impl OrchestratorCore {
         self.report_time_if_due(false);
         self.follow_ledger();
         self.register_worker();
+        self.declare_again();
         let mut next = self.run_step();
         loop {
             next = next.min(self.drive_step());
@@ -529,90 +458,18 @@ impl OrchestratorCore {
                 break;
             }
         }
+        self.worker.lock().debug_check();
         self.renewals.raise();
         next
     }
 
     fn is_closed(&self) -> bool {
-        self.closed.load(SeqCst)
+        self.worker.lock().is_closed
     }
 
-    /// Registers this node as a worker, unless its registration is up to date.
-    fn register_worker(self: &Arc<Self>) {
-        let kinds: Vec<String> = lock(&self.handlers).keys().cloned().collect();
-        // A worker must know cluster time, or it would stop runs when their windows are still open.
-        if !self.has_reported_clock() || kinds.is_empty() || self.is_closed() {
-            return;
-        }
-        let session = self.session.id();
-        let mut registration = lock(&self.registration);
-        // Read under the mutex, so that a drain sees any request that does not announce it.
-        let is_draining = self.host.is_leaving_service();
-        let current = Registration { session, kinds: kinds.len(), is_draining };
-        if registration.confirmed == Some(current) || registration.is_in_flight {
-            return;
-        }
-        // The request may be applied even if it fails.
-        (registration.confirmed, registration.is_in_flight) = (None, true);
-        drop(registration);
-        let spec = WorkerSpec {
-            kinds,
-            labels: self.options.labels.clone(),
-            version: self.options.version,
-            capacity: self.options.capacity,
-            is_draining: current.is_draining,
-            has_generated_name: self.has_generated_name(),
-            has_joined_before: self.session.context.has_joined_as_worker.swap(true, SeqCst),
-        };
-        let op = OrchOp::Join { spec, now_ms: self.wall_ms() };
-        self.submit_with_callback(current.session, op, move |core, response| {
-            core.on_register_response(current, response)
-        });
-    }
-
-    fn on_register_response(
-        self: &Arc<Self>,
-        registration: Registration,
-        response: Result<OrchOutcome>,
-    ) {
-        lock(&self.registration).record_response(registration, &response);
-        match response {
-            Ok(OrchOutcome::Done) => {
-                self.wake.raise();
-                if self.is_closed() {
-                    // The orchestrator closed while the registration was in flight.
-                    self.deregister();
-                }
-            }
-            Ok(other) => {
-                let (node, error) = (self.session.name(), Error::from(other));
-                tracing::warn!(node, %error, "cannot register as a worker");
-            }
-            Err(error) => {
-                let node = self.session.name();
-                if error.status() == Status::Forbidden {
-                    self.session.context.log_denial(&error);
-                } else {
-                    tracing::warn!(node, %error, "cannot register as a worker");
-                }
-                if self.is_closed() && !self.session.state.has_orchestrator.load(SeqCst) {
-                    // The registration may have committed despite the error.
-                    self.deregister();
-                }
-            }
-        }
-    }
-
-    /// Resigns as driver and deregisters as a worker, without waiting.
-    fn deregister(&self) {
-        if self.session.context.check().is_err() {
-            return;
-        }
-        lock(&self.election).resign();
-        let session = self.session.id();
-        if session.0 != 0 {
-            self.session.state.deregister(session, OrchOp::Leave.into(), Box::new(drop));
-        }
+    /// Marks the orchestrator as closed. Returns true for the first caller only.
+    fn begin_close(&self) -> bool {
+        !std::mem::replace(&mut self.worker.lock().is_closed, true)
     }
 }
 
@@ -626,7 +483,7 @@ impl Orchestrator {
         let core = &self.0.core;
         let mut next = core.step();
         // A task that finished in this iteration may unblock the next task.
-        while !lock(&core.task_results).is_empty() || !lock(&core.host_results).is_empty() {
+        while core.is_worker() && core.worker.lock().attempts().any(Attempt::has_news) {
             next = core.step();
         }
         Duration::from_nanos(next.min(core.renew_step()))

@@ -11,7 +11,6 @@
 
 use std::sync::Arc;
 
-use super::context::{RequestState, Stop};
 use super::run_lock::{RunLockGuard, RunLockService};
 use crate::base::clock::NS_PER_MS;
 use crate::ledger::schedules::{AttemptOutcome, Schedule};
@@ -25,6 +24,66 @@ pub(super) const CALLBACK_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
 const RELEASE_TIMEOUT_NS: u64 = 2 * CALLBACK_TIMEOUT_NS;
 /// Delay before retrying a run that a precondition has postponed, in ms.
 pub(super) const POSTPONE_MS: u32 = 5_000;
+
+/// Why an attempt must stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The attempt may continue.
+    No,
+    /// The run was cancelled.
+    Cancelled,
+    /// The attempt or one of its tasks exceeded its time limit.
+    TimedOut,
+    /// The schedule's time window, the period in which its runs may execute, has closed.
+    WindowClosed,
+    /// The attempt's lease was lost. Another attempt may start at any moment, so there is no grace
+    /// period.
+    Lost,
+    /// The orchestrator is closing.
+    Closing,
+    /// Another task of the run failed, and the schedule sets `halt_on_failure`.
+    Halted,
+}
+
+impl Stop {
+    /// Returns the lowercase name of the reason; empty for [`Stop::No`].
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Stop::No => "",
+            Stop::Cancelled => "cancelled",
+            Stop::TimedOut => "timed_out",
+            Stop::WindowClosed => "window_closed",
+            Stop::Lost => "lost",
+            Stop::Closing => "closing",
+            Stop::Halted => "halted",
+        }
+    }
+}
+
+/// State of a request that an attempt cannot continue without: the renewal that confirms it, the
+/// result of a task, or its outcome. A late response is no reason to repeat it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestState {
+    Unsent,
+    InFlight,
+    /// The request ended with an error or a timeout.
+    Failed {
+        /// When to repeat it, in BOOTTIME ns.
+        retry_ns: u64,
+    },
+}
+
+impl RequestState {
+    /// Returns the time until the request needs attention, in ns, or `None` if it must be sent now.
+    pub(super) fn wait_ns(self, now_ns: u64) -> Option<u64> {
+        match self {
+            // The response wakes the thread, but an orchestrator in manual mode has none.
+            RequestState::InFlight => Some(RETRY_NS),
+            RequestState::Failed { retry_ns } if retry_ns > now_ns => Some(retry_ns - now_ns),
+            RequestState::Unsent | RequestState::Failed { .. } => None,
+        }
+    }
+}
 
 /// Outcome of an attempt, as reported to the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,13 +11,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use super::context::RunAttempt;
+use super::attempt::{Assignment, AttemptId};
 use super::phase::{HostResult, RunOutcome};
 use super::{Orchestrator, OrchestratorCore};
 use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Error, Result, Status, Token};
+use crate::base::{Error, Result};
 use crate::engine::lock_service::plug::{
     AcquireOutcome, Capabilities, LockService, ReportedHolder,
 };
@@ -26,8 +26,6 @@ use crate::ledger::schedules::calendar::longest_window_ms;
 use crate::ledger::schedules::{
     AttemptOutcome, OrchQuery, OrchQueryResult, Schedule, WindowClosePolicy,
 };
-use crate::node::options::{LockOptions, Renew, TTL_MAX, TTL_MIN};
-use crate::node::session::Session;
 
 /// Timeout for lock service calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,10 +41,16 @@ pub(super) struct RunLockService {
     service: Arc<dyn LockService>,
     caps: Capabilities,
     workers: Arc<WorkerPool>,
-    keys: Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    held: Mutex<HashSet<String>>,
+    tables: Mutex<LockTables>,
+}
+
+#[derive(Default)]
+struct LockTables {
+    /// Each is held during a call of the service for its key.
+    keys: HashMap<String, Arc<Mutex<()>>>,
+    held: HashSet<String>,
     /// The releases that have failed, each with the time of its next try, in BOOTTIME ns.
-    unreleased: Mutex<Vec<(u64, Release)>>,
+    unreleased: Vec<(u64, Release)>,
 }
 
 /// The grant of a run that has ended.
@@ -75,18 +79,11 @@ impl RunLockService {
     ) -> Result<RunLockService> {
         let caps = service.capabilities();
         caps.check()?;
-        Ok(RunLockService {
-            service,
-            caps,
-            workers,
-            keys: Mutex::default(),
-            held: Mutex::default(),
-            unreleased: Mutex::default(),
-        })
+        Ok(RunLockService { service, caps, workers, tables: Mutex::default() })
     }
 
     fn key_mutex(&self, key: &str) -> Arc<Mutex<()>> {
-        let mut keys = lock(&self.keys);
+        let keys = &mut lock(&self.tables).keys;
         // A mutex that no call is using orders nothing.
         keys.retain(|_, mutex| Arc::strong_count(mutex) > 1);
         keys.entry(key.to_owned()).or_default().clone()
@@ -105,7 +102,7 @@ impl RunLockService {
         let ttl_ms =
             if self.caps.renew { schedule.lease_ms.into() } else { fixed_ttl_ms(schedule) };
         let ttl = self.caps.round_ttl(Duration::from_millis(ttl_ms)).min(self.caps.ttl_max);
-        let is_held_locally = lock(&self.held).contains(key);
+        let is_held_locally = lock(&self.tables).held.contains(key);
         let result = if is_held_locally {
             Ok(AcquireOutcome::Held { token: 0 })
         } else {
@@ -113,17 +110,15 @@ impl RunLockService {
         };
         match result {
             Ok(AcquireOutcome::Acquired { token }) => {
-                lock(&self.held).insert(key.to_owned());
+                lock(&self.tables).held.insert(key.to_owned());
                 RunLockOutcome::Acquired(RunLockGuard {
                     locks: self.clone(),
                     key: key.to_owned(),
                     token,
                     state: GuardState::Held,
                     ttl_ns: ns(ttl),
-                    renewals: Arc::new(Mutex::new(Renewals {
-                        confirmed_ns: Some(now_ns),
-                        is_in_flight: false,
-                    })),
+                    confirmed_ns: Some(now_ns),
+                    is_renewing: false,
                     renewed_ns: now_ns,
                 })
             }
@@ -140,8 +135,8 @@ impl RunLockService {
         let key_mutex = self.key_mutex(key);
         let _guard = lock(&key_mutex);
         if state == GuardState::Held {
-            lock(&self.held).remove(key);
-        } else if lock(&self.held).contains(key) {
+            lock(&self.tables).held.remove(key);
+        } else if lock(&self.tables).held.contains(key) {
             // A later run holds the lock. A service without tokens would release that run's lock.
             return;
         }
@@ -152,7 +147,7 @@ impl RunLockService {
             // Only a token or a current read shows that the lock is still this run's.
             Ok(Err(error)) if self.caps.fencing || self.caps.linearizable_reads => {
                 tracing::warn!(key, %error, "cannot release the run lock; retrying");
-                lock(&self.unreleased).push((0, release));
+                lock(&self.tables).unreleased.push((0, release));
             }
             Ok(Err(error)) => {
                 tracing::warn!(key, %error, "cannot release the run lock; it will expire")
@@ -165,14 +160,15 @@ impl RunLockService {
     /// cannot be renewed would otherwise block its schedule for up to a day. Returns the time until
     /// the next call is due, in ns.
     pub(super) fn retry_releases(self: &Arc<Self>, now_ns: u64, manual: bool) -> u64 {
-        let due =
-            Vec::from_iter(lock(&self.unreleased).extract_if(.., |(due_ns, _)| *due_ns <= now_ns));
+        let due = Vec::from_iter(
+            lock(&self.tables).unreleased.extract_if(.., |(due_ns, _)| *due_ns <= now_ns),
+        );
         for (_, release) in due.into_iter().filter(|(_, release)| now_ns < release.expires_ns) {
             let locks = self.clone();
             let retry = move || {
                 if locks.release_again(&release).is_err() {
                     let due_ns = now_ns + u64::from(RETRY_MS) * NS_PER_MS;
-                    lock(&locks.unreleased).push((due_ns, release));
+                    lock(&locks.tables).unreleased.push((due_ns, release));
                 }
             };
             if manual {
@@ -181,7 +177,7 @@ impl RunLockService {
                 tracing::warn!(%error, "cannot release a run lock; it will expire");
             }
         }
-        let first_ns = lock(&self.unreleased).iter().map(|(due_ns, _)| *due_ns).min();
+        let first_ns = lock(&self.tables).unreleased.iter().map(|(due_ns, _)| *due_ns).min();
         first_ns.map_or(u64::MAX, |due_ns| due_ns.saturating_sub(now_ns))
     }
 
@@ -193,7 +189,9 @@ impl RunLockService {
         if !self.caps.fencing {
             let (holder, own) =
                 (self.service.holder(key.as_bytes(), CALL_TIMEOUT)?, self.service.node_id()?);
-            if lock(&self.held).contains(key) || holder.is_none_or(|holder| holder.node != own) {
+            if lock(&self.tables).held.contains(key)
+                || holder.is_none_or(|holder| holder.node != own)
+            {
                 return Ok(());
             }
         }
@@ -217,73 +215,75 @@ pub(super) struct RunLockGuard {
     ttl_ns: u64,
     /// When the last request that extends the lock was sent, in BOOTTIME ns.
     renewed_ns: u64,
-    renewals: Arc<Mutex<Renewals>>,
-}
-
-#[derive(Clone, Copy)]
-struct Renewals {
     /// When the last successful request was sent, in BOOTTIME ns; `None` if the lock is lost.
     confirmed_ns: Option<u64>,
-    is_in_flight: bool,
+    is_renewing: bool,
+}
+
+/// A call that renews a run lock.
+pub(super) struct LockRenewal {
+    locks: Arc<RunLockService>,
+    key: String,
+    token: u64,
+    ttl: Duration,
+}
+
+impl LockRenewal {
+    /// Returns whether the lock was still held.
+    fn call(&self) -> Result<bool> {
+        let key_mutex = self.locks.key_mutex(&self.key);
+        let _guard = lock(&key_mutex);
+        self.locks.service.renew(self.key.as_bytes(), self.token, self.ttl, CALL_TIMEOUT)
+    }
 }
 
 impl RunLockGuard {
-    /// Renews the lock after each third of its TTL: in the background, or inline if `manual` is
-    /// set. Returns the time until the next call is due, in ns, or `None` if the renewals have
-    /// failed and the lock may be free.
-    pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) -> Option<u64> {
-        let renewals = *lock(&self.renewals);
-        let confirmed_ns = renewals.confirmed_ns?;
+    /// Returns the pause after a renewal that has failed, in ns.
+    fn retry_ns(&self) -> u64 {
+        self.ttl_ns / 30
+    }
+
+    /// Returns when the next renewal is due, and when the lock may be free without one, in BOOTTIME
+    /// ns. Returns `None` if it may be free now.
+    fn deadlines_ns(&self, now_ns: u64) -> Option<(u64, u64)> {
+        let confirmed_ns = self.confirmed_ns?;
         if !self.locks.caps.renew {
-            return Some(u64::MAX);
+            return Some((u64::MAX, u64::MAX));
         }
-        let deadline_ns = confirmed_ns + holder_ttl(self.ttl_ns);
-        if now_ns >= deadline_ns {
-            return None;
-        }
-        let retry_ns = self.ttl_ns / 30;
-        let due_ns = (confirmed_ns + self.ttl_ns / 3).max(self.renewed_ns + retry_ns);
-        if now_ns < due_ns {
-            return Some(deadline_ns.min(due_ns) - now_ns);
-        }
-        if !renewals.is_in_flight {
-            self.renew(now_ns, manual);
-        }
-        Some(retry_ns.min(deadline_ns - now_ns))
+        let due_ns = (confirmed_ns + self.ttl_ns / 3).max(self.renewed_ns + self.retry_ns());
+        let expires_ns = confirmed_ns + holder_ttl(self.ttl_ns);
+        (now_ns < expires_ns).then_some((due_ns, expires_ns))
     }
 
-    fn renew(&mut self, now_ns: u64, manual: bool) {
-        self.renewed_ns = now_ns;
-        let ttl = Duration::from_nanos(self.ttl_ns);
-        let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
-        let renewals = self.renewals.clone();
-        lock(&renewals).is_in_flight = true;
-        let renew = move || {
-            let key_mutex = locks.key_mutex(&key);
-            let _guard = lock(&key_mutex);
-            match locks.service.renew(key.as_bytes(), token, ttl, CALL_TIMEOUT) {
-                Ok(true) => lock(&renewals).confirmed_ns = Some(now_ns),
-                Ok(false) => {
-                    tracing::warn!(key, "the run lock expired during the run");
-                    lock(&renewals).confirmed_ns = None;
-                }
-                Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
-            }
-            lock(&renewals).is_in_flight = false;
-        };
-        if manual {
-            renew();
-        } else if let Err(error) = self.locks.workers.submit(Box::new(renew)) {
-            lock(&self.renewals).is_in_flight = false;
-            tracing::warn!(key = self.key, %error, "cannot renew the run lock");
+    /// Returns a renewal after each third of the lock's TTL.
+    pub(super) fn take_due_renewal(&mut self, now_ns: u64) -> Option<LockRenewal> {
+        self.deadlines_ns(now_ns).filter(|(due_ns, _)| *due_ns <= now_ns && !self.is_renewing)?;
+        (self.renewed_ns, self.is_renewing) = (now_ns, true);
+        let (locks, ttl) = (self.locks.clone(), Duration::from_nanos(self.ttl_ns));
+        Some(LockRenewal { locks, key: self.key.clone(), token: self.token, ttl })
+    }
+
+    /// Returns the time until the lock needs attention, in ns, or `None` if the renewals have
+    /// failed and the lock may be free.
+    pub(super) fn next_check_ns(&self, now_ns: u64) -> Option<u64> {
+        let (due_ns, expires_ns) = self.deadlines_ns(now_ns)?;
+        let check_ns = if now_ns < due_ns { due_ns } else { now_ns + self.retry_ns() };
+        Some(check_ns.min(expires_ns) - now_ns)
+    }
+
+    /// `is_held` is the result of the renewal, or `None` if it has failed.
+    fn end_renewal(&mut self, is_held: Option<bool>) {
+        self.is_renewing = false;
+        if let Some(is_held) = is_held {
+            self.confirmed_ns = is_held.then_some(self.renewed_ns);
         }
     }
 
-    /// Stops renewing the lock. It expires, or is released once the attempt's handlers are gone.
-    pub(super) fn abandon(mut self, attempt: &RunAttempt) {
+    /// Stops renewing the lock. It expires, or is released when the returned guard is dropped.
+    pub(super) fn abandon(mut self) -> RunLockGuard {
         self.state = GuardState::Abandoned;
-        lock(&self.locks.held).remove(&self.key);
-        attempt.abandoned_lock.get_or_init(|| self);
+        lock(&self.locks.tables).held.remove(&self.key);
+        self
     }
 
     fn to_release(&self) -> Release {
@@ -315,7 +315,7 @@ fn rejected(end: AttemptOutcome, message: String) -> HostResult {
 }
 
 /// Returns how long a run may need its lock, in ms. Something must end the run by then, or else a
-/// day is assumed, as in ThemisDB.
+/// day is assumed.
 fn needed_ms(schedule: &Schedule) -> u64 {
     match (schedule.lock_ttl_ms, schedule.max_runtime_ms, schedule.on_window_close) {
         (Some(ttl_ms), ..) => ttl_ms,
@@ -346,10 +346,17 @@ fn short_ttl_warning(schedule: &Schedule, longest_ms: i64) -> Option<String> {
 }
 
 impl OrchestratorCore {
-    /// Runs a blocking call on the thread pool and queues its result for the main thread.
+    /// Hands the result of a host's call to an attempt. If that attempt is gone, the result is
+    /// dropped, which releases any run lock that it contains.
+    pub(super) fn deliver(&self, id: AttemptId, result: HostResult) {
+        self.worker.with_attempt(id, |attempt, _| attempt.on_host_result(result));
+        self.wake.raise();
+    }
+
+    /// Runs a blocking call on the thread pool, and delivers its result.
     pub(super) fn run_blocking(
         self: &Arc<Self>,
-        key: (u64, u64),
+        id: AttemptId,
         call: impl FnOnce() -> HostResult + Send + 'static,
     ) {
         let core: Weak<OrchestratorCore> = Arc::downgrade(self);
@@ -359,8 +366,7 @@ impl OrchestratorCore {
                 rejected(end, "the lock service panicked".to_owned())
             });
             if let Some(core) = core.upgrade() {
-                lock(&core.host_results).push((key, result));
-                core.wake.raise();
+                core.deliver(id, result);
             }
         };
         if self.manual {
@@ -371,23 +377,17 @@ impl OrchestratorCore {
                 AttemptOutcome::Postponed { retry_ms: RETRY_MS },
                 format!("cannot start a thread for the pre-run checks: {error}"),
             );
-            lock(&self.host_results).push((key, result));
-            self.wake.raise();
+            self.deliver(id, result);
         }
     }
 
     /// Starts acquiring a run lock asynchronously.
-    pub(super) fn acquire_lock(
-        self: &Arc<Self>,
-        key: (u64, u64),
-        locks: Arc<RunLockService>,
-        attempt: &RunAttempt,
-    ) {
+    pub(super) fn acquire_lock(self: &Arc<Self>, locks: Arc<RunLockService>, attempt: &Assignment) {
         let (schedule, target) = (attempt.schedule.clone(), attempt.target.clone());
         let lease = Duration::from_millis(schedule.lease_ms.into());
         let (is_retry, now_ns) = (attempt.number > 1, self.now().boottime_ns);
         let is_lock_only = self.options.lock_only;
-        self.run_blocking(key, move || {
+        self.run_blocking(attempt.id(), move || {
             let id = schedule.id.as_str();
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
             match locks.acquire(&name, &schedule, now_ns) {
@@ -427,9 +427,32 @@ impl OrchestratorCore {
         });
     }
 
+    /// Renews a run lock in the background, or on this thread in manual mode.
+    pub(super) fn renew_lock(&self, id: AttemptId, renewal: LockRenewal) {
+        let (worker, key) = (self.worker.clone(), renewal.key.clone());
+        let end = move |result: Result<bool>| {
+            match &result {
+                Ok(true) => {}
+                Ok(false) => tracing::warn!(key, "the run lock expired during the run"),
+                Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
+            }
+            worker.with_attempt(id, |attempt, _| {
+                attempt.lock_mut().map(|held| held.end_renewal(result.ok()))
+            });
+        };
+        let end_at_once = end.clone();
+        if self.manual {
+            end_at_once(renewal.call());
+        } else if let Err(error) =
+            self.session.context.workers.submit(Box::new(move || end(renewal.call())))
+        {
+            end_at_once(Err(error));
+        }
+    }
+
     /// Starts releasing a run lock. The run's outcome is reported after the release completes.
-    pub(super) fn release_lock(self: &Arc<Self>, key: (u64, u64), held: RunLockGuard) {
-        self.run_blocking(key, move || {
+    pub(super) fn release_lock(self: &Arc<Self>, id: AttemptId, held: RunLockGuard) {
+        self.run_blocking(id, move || {
             held.release();
             HostResult::LockReleased
         });
@@ -439,7 +462,8 @@ impl OrchestratorCore {
 impl Orchestrator {
     /// Returns the capabilities of this node's lock service, if it has one that cannot renew locks.
     fn non_renewing_service(&self) -> Option<Capabilities> {
-        lock(&self.0.core.locks).as_ref().map(|locks| locks.caps).filter(|caps| !caps.renew)
+        let caps = lock(&self.0.core.callbacks).locks.as_ref().map(|locks| locks.caps);
+        caps.filter(|caps| !caps.renew)
     }
 
     /// Rejects a schedule whose runs may need their lock for longer than this node's lock service
@@ -486,83 +510,16 @@ impl Orchestrator {
     /// held, the run is skipped and its tick is not retried.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent;
-    /// [`Status::Closed`].
+    /// [`crate::base::Status::InvalidArgument`] if the service's capabilities are inconsistent;
+    /// [`crate::base::Status::Closed`].
     pub fn set_distributed_lock(&self, service: Option<Arc<dyn LockService>>) -> Result<()> {
         self.0.core.check()?;
         let workers = self.0.core.session.context.workers.clone();
         let locks =
             service.map(|service| RunLockService::new(service, workers)).transpose()?.map(Arc::new);
-        *lock(&self.0.core.locks) = locks;
+        let replaced = std::mem::replace(&mut lock(&self.0.core.callbacks).locks, locks);
+        // Its destructor is host code, which must not run under the mutex.
+        drop(replaced);
         Ok(())
-    }
-}
-
-/// Adapts a session's locks to `LockService`.
-struct SessionLockService(Session);
-
-impl Session {
-    /// Returns this session's locks as a [`LockService`], for
-    /// [`Orchestrator::set_distributed_lock`]. Its tokens are fencing tokens.
-    pub fn lock_service(&self) -> Arc<dyn LockService> {
-        Arc::new(SessionLockService(self.clone()))
-    }
-}
-
-impl LockService for SessionLockService {
-    fn node_id(&self) -> Result<String> {
-        Ok(self.0.name().to_owned())
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        // The caller counts on the whole TTL, but the lock of a node that is cut off ends with its
-        // session. The last renewal of that session may be a third of its TTL older.
-        let engine = &self.0.context.engine;
-        let can_be_cut_off = engine.needs_quorum() || engine.lock_service().is_some();
-        let ttl_max = if can_be_cut_off { self.0.state.ttl() * 2 / 3 } else { TTL_MAX };
-        Capabilities {
-            fencing: true,
-            renew: true,
-            linearizable_reads: true,
-            ttl_min: TTL_MIN,
-            ttl_max: ttl_max.max(TTL_MIN),
-            ..Capabilities::default()
-        }
-    }
-
-    fn try_acquire(&self, key: &[u8], ttl: Duration, _timeout: Duration) -> Result<AcquireOutcome> {
-        let options = LockOptions { ttl, renew: Renew::Manual, ..LockOptions::default() };
-        match self.0.try_acquire_token(key, &options) {
-            Ok(token) => Ok(AcquireOutcome::Acquired { token: token.0 }),
-            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => {
-                Ok(AcquireOutcome::Held { token: e.token() })
-            }
-            Err(e) => Err(e),
-        }
-    }
-
-    fn release(&self, key: &[u8], token: u64, _timeout: Duration) -> Result<bool> {
-        match self.0.release(key, Token(token)) {
-            Ok(()) => Ok(true),
-            Err(e) if e.status() == Status::NotHolder => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-
-    fn renew(&self, key: &[u8], token: u64, ttl: Duration, _timeout: Duration) -> Result<bool> {
-        match self.0.renew(key, Token(token), ttl) {
-            Ok(_) => Ok(true),
-            Err(e) if e.status() == Status::NotHolder => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-
-    fn holder(&self, key: &[u8], _timeout: Duration) -> Result<Option<ReportedHolder>> {
-        let holder = self.0.holder(key)?;
-        Ok(holder.map(|h| ReportedHolder {
-            node: h.node,
-            token: h.token.0,
-            remaining: Some(h.remaining),
-        }))
     }
 }

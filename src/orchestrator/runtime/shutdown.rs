@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use super::runner::AttemptState;
+use super::attempt::Attempt;
 use super::{Orchestrator, OrchestratorCore, runner};
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
@@ -24,27 +24,29 @@ impl OrchestratorCore {
     /// Waits for the jobs of a draining node, and describes those that remain.
     pub(super) fn drain(&self, deadline: &Deadline) -> Vec<String> {
         if self.is_closed() {
-            return self.unfinished_runs(AttemptState::has_started);
+            return self.unfinished_runs(|attempt| attempt.tasks.has_started());
         }
         self.wake.raise();
         // Until then, the driver assigns runs that would have to time out if the node stopped.
         let may_get_runs = || {
             let session = self.session.id();
-            lock(&self.registration).may_get_runs(session)
+            self.worker.lock().registration.may_get_runs(session)
         };
         // Only a node that owes nothing may give up on a cluster that is gone.
-        let owes_result = || lock(&self.runs).values().any(AttemptState::owes_result);
+        let owes_result = || self.worker.lock().attempts().any(Attempt::owes_result);
         self.wait_while(deadline, || {
             self.host.is_leaving_service() && (self.has_work(may_get_runs()) || owes_result())
         });
-        self.unfinished_runs(AttemptState::owes_result)
+        self.unfinished_runs(Attempt::owes_result)
     }
 
     /// Returns whether a handler is running, or a cluster that answers has yet to hear of an
     /// attempt. `expects_runs` counts as such an attempt.
     fn has_work(&self, expects_runs: bool) -> bool {
-        let has_handlers = !lock(&self.running_handlers).is_empty();
-        let has_attempts = expects_runs || !lock(&self.runs).is_empty();
+        let state = self.worker.lock();
+        let has_handlers = state.attempts().any(|attempt| attempt.tasks.is_running());
+        let has_attempts = expects_runs || state.unsettled().next().is_some();
+        drop(state);
         has_handlers || (has_attempts && !self.session.context.is_cluster_gone())
     }
 
@@ -59,14 +61,15 @@ impl OrchestratorCore {
     }
 
     /// Describes each run with a handler that has not returned, or with an attempt that `counts`.
-    fn unfinished_runs(&self, counts: fn(&AttemptState) -> bool) -> Vec<String> {
+    fn unfinished_runs(&self, counts: fn(&Attempt) -> bool) -> Vec<String> {
         let mut runs = BTreeMap::new();
-        for state in lock(&self.runs).values().filter(|state| counts(state)) {
-            let attempt = state.attempt();
-            runs.insert(attempt.run, (attempt.schedule.id.clone(), "has no recorded result"));
-        }
-        for ((run, ..), schedule) in lock(&self.running_handlers).iter() {
-            runs.insert(*run, (schedule.clone(), "is still running"));
+        for attempt in self.worker.lock().attempts() {
+            let (run, id) = (attempt.assignment.run, attempt.assignment.schedule.id.clone());
+            if attempt.tasks.is_running() {
+                runs.insert(run, (id, "is still running"));
+            } else if counts(attempt) {
+                runs.entry(run).or_insert((id, "has no recorded result"));
+            }
         }
         runs.into_iter().map(|(run, (id, state))| format!("job {id}: run {run} {state}")).collect()
     }
@@ -107,13 +110,13 @@ impl Orchestrator {
                  deadlock; close it from another thread";
             return Err(Error::new(Status::WouldDeadlock, message));
         }
-        if core.closed.swap(true, SeqCst) {
+        if !core.begin_close() {
             return Ok(());
         }
         let deadline = Deadline::after(timeout);
         // Another node must drive while this one waits.
-        lock(&core.election).resign();
-        core.stop_all(timeout);
+        lock(&core.follower).election.resign();
+        core.worker.lock().stop_all(timeout, core.now());
         core.leave(&deadline);
         core.wake.raise();
         core.wait_while(&deadline, || {
@@ -131,7 +134,7 @@ impl Orchestrator {
                 let _ = thread.join();
             }
         }
-        let unfinished = core.unfinished_runs(AttemptState::has_started);
+        let unfinished = core.unfinished_runs(|attempt| attempt.tasks.has_started());
         core.release_session();
         let private_node = self.0.private_node.as_ref();
         let closed = private_node.map_or(Ok(()), |node| node.close(deadline.remaining()));

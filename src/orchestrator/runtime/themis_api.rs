@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::Orchestrator;
 use super::api::unknown_run_error;
-use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, json};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::calendar::Calendar;
@@ -48,7 +47,8 @@ impl ChangeRateLimiter {
 impl Orchestrator {
     fn count_change(&self, id: &str, schedule: &Schedule) -> Result<()> {
         let core = &self.0.core;
-        lock(&core.change_limiter).count(id, themis::change_limit(schedule).into(), core.local_ms())
+        let limit = themis::change_limit(schedule).into();
+        core.worker.lock().change_limiter.count(id, limit, core.local_ms())
     }
 
     /// Writes a schedule in ThemisDB's JSON format. See [`themis`] for the field mapping and

@@ -28,7 +28,7 @@ impl OrchestratorCore {
     /// until the next call is due, in ns.
     pub(super) fn follow_ledger(self: &Arc<Self>) -> u64 {
         let session = self.session.id();
-        let mut current = lock(&self.view);
+        let current = &mut lock(&self.follower).view;
         current.take_if(|view| view.session != session);
         if session == SessionId::default() {
             return u64::MAX;
@@ -62,13 +62,17 @@ impl OrchestratorCore {
             };
             (view.may_drive, view.has_driver) = (read.may_drive, read.has_driver);
             self.report_time_if_due(read.needs_report);
-            lock(&self.targets).add_requests(read.listings);
             let adopted = read.new_runs.last().map_or(after, |run| run.token);
             self.session.state.set_adopted(adopted.map(|token| (session, token)));
             if read.attempts.last().is_some_and(|attempt| Some(attempt.token) > adopted) {
                 view.query.invalidate();
             }
-            self.reconcile_runs(session, &read.attempts, read.new_runs);
+            let mut state = self.worker.lock();
+            if let Some(recovery) = read.recovery {
+                state.declarations.follow(recovery, read.recovered_revision);
+            }
+            state.targets.add_requests(read.listings);
+            state.reconcile(session, &read.attempts, read.new_runs);
         }
     }
 }

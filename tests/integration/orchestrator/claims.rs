@@ -141,6 +141,7 @@ impl World {
             end: AttemptOutcome::Succeeded,
             message: String::new(),
             now_ms: START,
+            report: None,
         };
         assert_eq!(self.orch(end), OrchOutcome::Done);
     }
@@ -296,7 +297,7 @@ fn remaining_lease_survives_a_leader_change() {
     let claim = world.claim("s", revision, 0, 1);
     let claimed = world.propose(claim);
     let OrchOutcome::Claimed { run, token, .. } = claimed else { panic!("{claimed:?}") };
-    world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true });
+    world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true, report: None });
     let holds = |world: &World| {
         world.ledger.with_orchestrator(|state| state.run(run).unwrap().token == Some(token))
     };
@@ -318,7 +319,7 @@ fn remaining_lease_survives_a_leader_change() {
     }
     // The former holder's renewal is rejected and counted.
     assert!(matches!(
-        world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true }),
+        world.orch(OrchOp::Renew { run, token, progress: 0, has_started: true, report: None }),
         OrchOutcome::StaleToken { .. }
     ));
     assert_eq!(
@@ -407,7 +408,8 @@ fn cancelling_run_is_not_restarted() {
     let cancel = OrchOp::Cancel { run, reason: String::new(), now_ms: START };
     assert_eq!(world.orch(cancel.clone()), OrchOutcome::Done);
     let end = AttemptOutcome::Postponed { retry_ms: 0 };
-    let finish = OrchOp::Finish { run, token, end, message: String::new(), now_ms: START };
+    let finish =
+        OrchOp::Finish { run, token, end, message: String::new(), now_ms: START, report: None };
     assert_eq!(world.orch(finish), OrchOutcome::Done);
     assert_eq!(world.orch(cancel), OrchOutcome::NotFound, "the run has finished");
 }

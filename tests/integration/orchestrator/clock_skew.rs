@@ -295,7 +295,7 @@ impl BareLedger {
             return false;
         };
         let (end, message) = (AttemptOutcome::Succeeded, String::new());
-        self.orch(OrchOp::Finish { run, token, end, message, now_ms: tick_ms });
+        self.orch(OrchOp::Finish { run, token, end, message, now_ms: tick_ms, report: None });
         true
     }
 
@@ -404,7 +404,14 @@ fn operator_can_reset_a_future_watermark() {
             panic!("not claimed")
         };
         let end = AttemptOutcome::Succeeded;
-        bare.orch(OrchOp::Finish { run, token, end, message: String::new(), now_ms: tick_ms });
+        bare.orch(OrchOp::Finish {
+            run,
+            token,
+            end,
+            message: String::new(),
+            now_ms: tick_ms,
+            report: None,
+        });
         watermark = tick_ms;
     }
     bare.orch(OrchOp::Time { now_ms: start + 5_000 });

@@ -30,9 +30,11 @@ fn redeploy(kinds: &[&'static str], definition: Value, delay_ms: u64) -> Vec<(St
     fleet.save_checkpoints(b"half");
     fleet.crash("a");
     fleet.run(delay_ms);
+    let is_per_node = definition["scope"] == "each_node";
     fleet.define("job", MINUTE, definition);
     fleet.kinds = kinds.to_vec();
-    fleet.start("b");
+    // Otherwise the crashed server would be a target that misses its ticks.
+    fleet.start(if is_per_node { "a" } else { "b" });
     fleet.run_until(3 * MINUTE + 2 * SECOND);
     let starts = &fleet.starts()[2..];
     for tick_ms in [2 * MINUTE, 3 * MINUTE] {

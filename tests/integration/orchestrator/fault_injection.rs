@@ -398,7 +398,8 @@ impl World {
         for Run { id: run, token, attempt, lost, target, tick_ms: tick, .. } in view.new_runs {
             self.nodes[node].adopted = token;
             let token = token.unwrap();
-            let accept = OrchOp::Renew { run, token, progress: 0, has_started: false };
+            let accept =
+                OrchOp::Renew { run, token, progress: 0, has_started: false, report: None };
             let other = (node + 1) % 3;
             if self.has_clients() {
                 let outcome = schedules_outcome(self.orch_of(other, SessionId(0), accept.clone()));
@@ -454,7 +455,8 @@ impl World {
                 job.renew_at = now + 1_600;
                 let current =
                     self.ledger.with_orchestrator(|state| state.run(run).and_then(|r| r.token));
-                let renew = OrchOp::Renew { run, token, progress: 1, has_started: true };
+                let renew =
+                    OrchOp::Renew { run, token, progress: 1, has_started: true, report: None };
                 let outcome = schedules_outcome(self.orch_of(node, SessionId(0), renew));
                 let stale = matches!(outcome, OrchOutcome::StaleToken { .. });
                 assert!(
@@ -503,7 +505,14 @@ impl World {
         let job = self.nodes[node].jobs.remove(at);
         self.seen.finished.insert(token);
         let now_ms = self.wall(node);
-        let finish = OrchOp::Finish { run: job.run, token, end, message: String::new(), now_ms };
+        let finish = OrchOp::Finish {
+            run: job.run,
+            token,
+            end,
+            message: String::new(),
+            now_ms,
+            report: None,
+        };
         self.orch_of(node, SessionId(0), finish);
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::rng::SeededRng;
 use tenure::base::{Clock, Config, VirtualClock};
+use tenure::ledger::schedules::{FailureNotice, RunState};
 use tenure::node::{Env, Node, Session};
 use tenure::orchestrator::{
     Handler, Orchestrator, OrchestratorOptions, Schedule, Stop, TaskContext,
@@ -28,6 +29,7 @@ pub struct Start {
     pub server: &'static str,
     pub kind: String,
     pub checkpoint: Vec<u8>,
+    pub failure: Option<FailureNotice>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +108,12 @@ impl Fleet {
             let (schedule, target) = (task.schedule().to_owned(), task.target().to_owned());
             let tick_ms = task.tick_ms() as u64 - START;
             let (kind, checkpoint) = (task.kind().to_owned(), task.checkpoint());
-            hosts.starts.push(Start { schedule, target, tick_ms, server, kind, checkpoint });
+            let failure = task.failure().cloned();
+            if kind == "dump" {
+                task.note(&format!("dumped {server}"));
+            }
+            let start = Start { schedule, target, tick_ms, server, kind, checkpoint, failure };
+            hosts.starts.push(start);
             match hosts.conditions[server] {
                 Condition::Hanging if task.kind() == "quick" => task.finish(Ok(())),
                 Condition::Hanging => hosts.hanging.push(task),
@@ -218,6 +225,13 @@ impl Fleet {
 
     pub fn starts(&self) -> Vec<Start> {
         self.hosts.lock().unwrap().starts.clone()
+    }
+
+    /// Returns the reasons in a schedule's history that a target's missed ticks have.
+    pub fn misses(&self, id: &str, target: &str) -> Vec<String> {
+        let history = self.admin.history(id, 100).unwrap().into_iter();
+        let missed = history.filter(|r| r.state == RunState::Missed && r.target == target);
+        missed.map(|record| record.reason).collect()
     }
 
     /// Returns the schedules and targets that have a problem.

@@ -21,7 +21,8 @@ fn failure_names_its_node_until_that_succeeds_or_is_forgotten() {
         fleet.crash("a");
         for _ in 0..6 {
             fleet.run(30 * SECOND);
-            fleet.assert_reasons(&["backup: on a, "]);
+            let health = fleet.admin.health().unwrap().to_string();
+            assert!(health.contains("backup: on a, the last run failed"), "{health}");
         }
         assert_eq!(last_success(&fleet), None);
         if does_return {
@@ -171,17 +172,11 @@ fn run_that_is_cut_off_is_a_problem_until_one_succeeds() {
 }
 
 #[test]
-fn themis_job_that_outgrows_its_window_is_a_problem() {
+fn job_that_outgrows_its_window_is_a_problem() {
     let fleet = Fleet::new(&["a"]);
     fleet.set("a", Condition::Hanging);
-    let backup = json!({
-        "id": "backup",
-        "tasks": ["work"],
-        "cron_expression": "58 0 * * *",
-        "window_start_hour": 0,
-        "window_end_hour": 1,
-    });
-    fleet.admin.put_themis(&backup.to_string(), None).unwrap();
+    let windows = json!([{"from_min": 0, "to_min": 60}]);
+    fleet.define("backup", 0, json!({"cron": "58 0 * * *", "windows": windows}));
     fleet.run_until(60 * MINUTE + SECOND);
     fleet.obey_stops();
     fleet.run(SECOND);
@@ -227,9 +222,9 @@ fn node_that_a_per_node_job_excludes_is_forgotten() {
     for does_node_change in [true, false] {
         let mut fleet = Fleet::new(&["a"]);
         fleet.options.labels.insert("disk".to_owned(), "ssd".to_owned());
-        fleet.options.version = 2;
+        fleet.options.labels.insert("rack".to_owned(), "1".to_owned());
         fleet.start("b");
-        fleet.options.version = 1;
+        fleet.options.labels.remove("rack");
         fleet.start("c");
         fleet.set("c", Condition::Failing);
         let mut fields = json!({"scope": "each_node", "requires": {"disk": "ssd"}});
@@ -244,7 +239,7 @@ fn node_that_a_per_node_job_excludes_is_forgotten() {
             fleet.options.labels.clear();
             fleet.start("c");
         } else {
-            fields["min_version"] = json!(2);
+            fields["requires"]["rack"] = json!("1");
             fleet.define("trim", MINUTE, fields);
         }
         fleet.run(30 * SECOND);
@@ -258,18 +253,15 @@ fn node_that_a_per_node_job_excludes_is_forgotten() {
 #[test]
 fn lost_run_is_not_retried_on_a_node_that_is_now_excluded() {
     let mut fleet = Fleet::new(&[]);
-    fleet.options.version = 2;
+    fleet.options.labels.insert("disk".to_owned(), "ssd".to_owned());
     fleet.start("a");
     fleet.start("b");
     fleet.set("b", Condition::Hanging);
-    fleet.define(
-        "trim",
-        MINUTE,
-        json!({"scope": "each_node", "min_version": 2, "lost_retries": 1}),
-    );
+    let fields = json!({"scope": "each_node", "requires": {"disk": "ssd"}, "lost_retries": 1});
+    fleet.define("trim", MINUTE, fields);
     fleet.run(MINUTE);
     fleet.crash("b");
-    fleet.options.version = 1;
+    fleet.options.labels.clear();
     fleet.start("b");
     fleet.run(2 * MINUTE);
     fleet.assert_reasons(&[]);

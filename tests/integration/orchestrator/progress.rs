@@ -1,6 +1,6 @@
 //! G5, judged by the handlers that start.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use tenure::base::rng::SeededRng;
@@ -220,9 +220,139 @@ fn check_progress(seed: u64) {
     }
 }
 
+/// What a server is started with.
+#[derive(Clone, Copy, Debug)]
+struct Build {
+    kinds: &'static [&'static str],
+    has_label: bool,
+    version: u32,
+}
+
+/// What a schedule asks of a server.
+#[derive(Clone, Copy, Debug)]
+struct Needs {
+    is_per_node: bool,
+    has_second_task: bool,
+    has_label: bool,
+    version: u32,
+}
+
+impl Needs {
+    fn selects(&self, build: &Build) -> bool {
+        build.has_label || !self.has_label
+    }
+
+    fn is_met_by(&self, build: &Build) -> bool {
+        let has = |kind| build.kinds.contains(&kind);
+        let has_handlers = has("work") && (has("verify") || !self.has_second_task);
+        has_handlers && self.selects(build) && build.version >= self.version
+    }
+
+    fn define(&self, fleet: &Fleet, id: &str) {
+        let mut fields = json!({"min_version": self.version, "start_deadline_ms": MINUTE});
+        fields["scope"] = json!(if self.is_per_node { "each_node" } else { "singleton" });
+        if self.has_second_task {
+            fields["tasks"] = json!([{"kind": "work"}, {"kind": "verify"}]);
+        }
+        if self.has_label {
+            fields["requires"] = json!({"disk": "ssd"});
+        }
+        fleet.define(id, PERIOD, fields);
+    }
+}
+
+fn start_build(fleet: &mut Fleet, server: &'static str, build: Build) {
+    (fleet.kinds, fleet.options.version) = (build.kinds.to_vec(), build.version);
+    let label = build.has_label.then(|| ("disk".to_owned(), "ssd".to_owned()));
+    fleet.options.labels = label.into_iter().collect();
+    fleet.start(server);
+}
+
+/// Between the ticks, servers return with other handlers, labels and versions, or stay down, and
+/// the definitions change. Every target that should run either runs, or has a recorded reason and a
+/// problem. The server `other` belongs to another application, and is never a target.
+fn check_mixed_fleet(seed: u64) {
+    let (mut rng, mut fleet) = (SeededRng::new(seed), Fleet::new(&[]));
+    start_build(&mut fleet, "other", Build { kinds: &["other"], has_label: true, version: 2 });
+    let full = Build { kinds: &["work", "verify"], has_label: true, version: 2 };
+    let mut builds = BTreeMap::from(SERVERS.map(|server| (server, full)));
+    SERVERS.iter().for_each(|server| start_build(&mut fleet, server, full));
+    let draw_needs = |rng: &mut SeededRng, is_per_node| Needs {
+        is_per_node,
+        has_second_task: rng.below(2) == 0,
+        has_label: rng.below(3) == 0,
+        version: rng.below(3) as u32,
+    };
+    let mut jobs = [("one", false), ("each", true)].map(|(id, is_per_node)| {
+        let needs = draw_needs(&mut rng, is_per_node);
+        needs.define(&fleet, id);
+        (id, needs, BTreeSet::from(SERVERS))
+    });
+    for tick_ms in (1..5).map(|round| round * PERIOD) {
+        for _ in 0..rng.below(4) {
+            fleet.run(10 * SECOND);
+            let server = SERVERS[rng.below(3) as usize];
+            match (fleet.condition(server), rng.below(4)) {
+                (_, 0) => {
+                    let (id, needs, _) = &mut jobs[rng.below(2) as usize];
+                    *needs = draw_needs(&mut rng, needs.is_per_node);
+                    needs.define(&fleet, id);
+                }
+                (Some(_), 1) => fleet.crash(server),
+                (Some(_), _) => fleet.close(server),
+                (None, _) => {}
+            }
+            if fleet.condition(server).is_none() {
+                builds.remove(server);
+                fleet.run(12 * SECOND);
+                if rng.below(4) != 0 {
+                    let kinds = [full.kinds, &["work"], &["other"]][rng.below(3) as usize];
+                    let (has_label, version) = (rng.below(3) != 0, rng.below(3) as u32);
+                    builds.insert(server, Build { kinds, has_label, version });
+                    start_build(&mut fleet, server, builds[server]);
+                }
+            }
+            fleet.run(2 * SECOND);
+            for (_, needs, targets) in &mut jobs {
+                targets.retain(|name| builds.get(name).is_none_or(|build| needs.selects(build)));
+                let first_task = Needs { has_second_task: false, ..*needs };
+                let added = builds.iter().filter(|(_, build)| first_task.is_met_by(build));
+                targets.extend(added.map(|(name, _)| *name));
+            }
+        }
+        fleet.run_until(tick_ms + 150 * SECOND);
+        let (starts, unhealthy) = (fleet.starts(), fleet.unhealthy());
+        for (id, needs, targets) in &jobs {
+            let history = fleet.admin.history(id, 100).unwrap();
+            let context = format!("{id} at {tick_ms}, {needs:?}, {builds:?}, {history:?}");
+            let names = if needs.is_per_node { &["a", "b", "c", "other"][..] } else { &[""] };
+            for target in names.iter().copied() {
+                let mut own = builds.iter().filter(|(name, _)| ["", **name].contains(&target));
+                let can_run = own.any(|(_, build)| needs.is_met_by(build));
+                let should_run = target.is_empty() || targets.contains(target);
+                let has_run = (starts.iter())
+                    .any(|s| s.schedule == *id && s.target == target && s.tick_ms == tick_ms);
+                assert_eq!(has_run, can_run, "{target}: {context}");
+                let has_reason = history.iter().any(|record| {
+                    let is_own = record.target == target && record.run.is_none();
+                    is_own
+                        && record.tick_ms as u64 == START + tick_ms
+                        && record.reason.contains(':')
+                });
+                assert_eq!(has_reason, should_run && !has_run, "{target}: {context}");
+                let has_problem = unhealthy.contains(&(id.to_string(), target.to_owned()));
+                assert_eq!(has_problem, has_reason, "{target}: {context}, {unhealthy:?}");
+            }
+        }
+    }
+}
+
 #[test]
 fn due_job_starts_or_is_reported() {
-    crate::sweep::sweep(0..6, check_progress);
+    crate::sweep::sweep(0..6, |seed| {
+        check_progress(seed);
+        check_mixed_fleet(seed);
+    });
 }
 
 #[test]

@@ -106,10 +106,9 @@ fn missed_ticks_follow_the_misfire_policy_and_are_recorded() {
         done.keys().copied().collect::<Vec<_>>(),
         [30, 31].map(|m| (START + m * MINUTE) as i64)
     );
-    assert_eq!(
-        history(&sim, "s")[0],
-        ((START + 29 * MINUTE) as i64, "missed".into(), "misfire".into(), 29)
-    );
+    let (tick_ms, state, reason, count) = history(&sim, "s").remove(0);
+    assert_eq!((tick_ms, &*state, count), ((START + 29 * MINUTE) as i64, "missed", 29));
+    assert!(reason.starts_with("misfire: "), "{reason}");
 }
 
 #[test]

@@ -250,7 +250,7 @@ fn overlap_policy_applies_without_waiting_for_the_budget() {
         let first = sim.next_task(START + MINUTE).unwrap();
         advance_idle(&sim, 2 * MINUTE + 1);
         let lines = sim.orchestrator().query_json("history", "s", 9).unwrap();
-        let skipped = lines.as_array().unwrap().iter().filter(|l| l["reason"] == "overlap").count();
+        let skipped = lines.as_array().unwrap().iter().filter(|l| l["state"] == "skipped").count();
         assert_eq!(skipped, 2 - buffered, "{overlap}: {lines}");
         // The schedule's own run holds the budget. A skipped tick does not wait for it.
         first.finish(Ok(()));
@@ -357,7 +357,7 @@ fn tick_that_waits_until_its_window_closes_is_missed() {
     let skipped = sim.orchestrator().query_json("history", "s", 9).unwrap();
     assert_eq!(
         (skipped[0]["state"].as_str(), skipped[0]["reason"].as_str()),
-        (Some("missed"), Some("window_closed"))
+        (Some("missed"), Some("window_closed: other runs may hold or have reserved its budgets"))
     );
     holder.finish(Ok(()));
     assert!(ready_task(&sim).is_none());

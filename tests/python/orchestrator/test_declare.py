@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import queue
+import shutil
 import threading
 
 import pytest
@@ -13,7 +14,8 @@ import pytest
 import tenure
 import tenure.aio
 from certs import CertificateAuthority
-from cluster import PATIENT, free_address
+from cluster import PATIENT, TIMING, free_address
+from shell import tenure_command
 from tenure._runtime import declarations
 from waiting import LIMIT, wait_until
 
@@ -31,12 +33,12 @@ class Site:
     def __init__(self, directory):
         self.address, self.ca = free_address(), CertificateAuthority(directory / "certs")
         self.config = write_settings(directory / "app.conf", self.ca.client("app"))
-        self._data_dir = directory / "a"
+        self.data_dir = directory / "a"
 
     @contextlib.contextmanager
-    def running(self):
-        settings = {"data_dir": self._data_dir, "listen": self.address, **self.ca.member("a")}
-        with tenure.Node(node_id="a", peers={"a": self.address}, **settings, **PATIENT) as node:
+    def running(self, timing=PATIENT):
+        settings = {"data_dir": self.data_dir, "listen": self.address, **self.ca.member("a")}
+        with tenure.Node(node_id="a", peers={"a": self.address}, **settings, **timing) as node:
             node.wait_ready(timeout=LIMIT)
             yield node
 
@@ -252,3 +254,43 @@ with tenure.connect(sys.argv[1], request_timeout=60) as node, node.orchestrator(
 def test_signal_handler_may_declare_while_it_interrupts_a_declaration(program, member):
     result = program(INTERRUPTED, member[1])
     assert result.returncode == 0, result.stderr
+
+
+def test_worker_declares_again_after_a_restore_but_not_after_a_reconnection(site, tmp_path):
+    def restore():
+        shutil.rmtree(site.data_dir)
+        target = ("--node-id", "a", "--data-dir", site.data_dir)
+        result = tenure_command("snapshot", "restore", backup, *target)
+        assert result.returncode == 0, result.stderr
+
+    def has_run(schedule_id):
+        run = orch.run_now(schedule_id)
+        wait_until(lambda: orch.run(run)["state"] == "succeeded", "the run")
+
+    backup = tmp_path / "backup"
+    # A restore waits for the longest TTL of a session.
+    timing = {**PATIENT, "session_ttl": TIMING["session_ttl"]}
+    patience = f"--set=request_timeout_ms={LIMIT * 1000:.0f}"
+    with contextlib.ExitStack() as stack:
+        with site.running(timing) as member:
+            orch = stack.enter_context(tenure.connect(**timing)).orchestrator()
+            orch.task("work")(print)
+            orch.declare("changed", "work", params=1)
+            orch.declare("removed", "work")
+            wait_until(lambda: len(schedule_ids(member)) == 2, "the first declarations")
+            assert tenure_command("schedule", "remove", "removed", patience).returncode == 0
+            assert tenure_command("snapshot", "save", backup, patience).returncode == 0
+            orch.declare("changed", "work", params=2)
+            orch.declare("new", "work")
+            wait_until(lambda: len(schedule_ids(member)) == 2, "the other declarations")
+            with member.orchestrator() as operator:
+                operator.schedule("new", "work", params="edited")
+        with site.running():
+            has_run("new")
+            assert "edited" in orch.get("new")["definition"]["params"]
+        restore()
+        with site.running() as member:
+            wait_until(lambda: "new" in schedule_ids(member), "the lost schedule")
+            wait_until(lambda: orch.get("changed")["definition"]["params"] == "2", "the change")
+            has_run("new")
+            assert schedule_ids(member) == ["changed", "new"]

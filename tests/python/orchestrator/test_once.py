@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import random
 import socket
 import struct
+import subprocess
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -14,7 +16,7 @@ import pytest
 import tenure
 import tenure.aio
 from cluster import Cluster, free_address
-from shell import tenure_command, values
+from shell import LONG_TIMEOUTS, tenure_command, values
 from sweep import SEED
 from waiting import LIMIT, scaled, wait_until
 
@@ -112,8 +114,31 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
         tenure_command("schedule", "jobs", "job", "--json", "--connect", options[1]).stdout
     )
     assert int(row["token"]) > int(token)
-    listed = tenure_command("schedule", "jobs", "--connect", options[1])
-    assert "claims, not outcomes" in listed.stderr
+
+
+@pytest.mark.suite("integration")
+def test_failed_job_shows_beside_its_claim(service):
+    at = ["--connect", service.address, *LONG_TIMEOUTS]
+
+    def listed():
+        (row,) = values(tenure_command("schedule", "jobs", "--json", *at).stdout)
+        return row
+
+    def fails():
+        # Recording the result has a short timeout, which a busy machine can exceed.
+        tick = (TICK + timedelta(hours=next(hours))).isoformat()
+        result = tenure_command("once", "job", "--tick", tick, *at, "--", "sh", "-c", "exit 3")
+        assert (result.returncode, result.stderr) == (3, "")
+        return listed()["finished_tick"] == listed()["tick"]
+
+    hours = itertools.count()
+    wait_until(fails, "the result")
+    failed = listed()
+    assert (failed["exit_status"], failed["duration"] >= 0) == (3, True)
+    with tenure.connect(service.address, request_timeout=LIMIT) as node:
+        assert node.once("job", TICK + timedelta(hours=next(hours)))
+    assert listed()["finished_tick"] == failed["tick"] != listed()["tick"]
+    assert "has not finished" in tenure_command("schedule", "jobs", *at).stderr
 
 
 @pytest.mark.suite("integration")
@@ -240,6 +265,27 @@ def test_start_that_has_a_tick_runs_once(service, tmp_path, hours, environment):
     job.run_last_month("Asia/Tokyo")
     repeated = [job.start(**environment) for _ in range(2)]
     assert [(run.returncode, run.stdout) for run in repeated] == [(0, "ran\n"), (0, "")]
+
+
+@pytest.mark.parametrize("ignored", ["TZ", "CRON_TZ"])
+def test_zone_that_cron_ignores_does_not_determine_the_tick(service, ignored):
+    # Cron keeps to the machine's zone, which `date` uses without these variables.
+    now = ["env", "-u", "TZ", "date", "+%M %H %d * *,%s"]
+    cron, seconds = subprocess.check_output(now, text=True).split(",")
+    command = ["once", "j", "--cron", cron, "--", "sh", "-c", "echo $TENURE_TICK"]
+    run = tenure_command(*command, TENURE_CONNECT=service.address, **{ignored: "Pacific/Chatham"})
+    tick = datetime.fromisoformat(run.stdout.strip().replace("Z", "+00:00"))
+    assert tick.timestamp() == int(seconds) // 60 * 60
+
+
+def test_tick_in_two_zones_may_follow_a_tick_of_either(service):
+    # The job ran an hour ago in UTC. Now the same line matches one hour west of UTC too.
+    now = datetime.now(timezone.utc).replace(second=0, microsecond=0)
+    last = now - timedelta(hours=1)
+    cron = f"{now.minute} {last.hour},{now.hour} * * *"
+    zones = {"CRON_TZ": "Etc/GMT+1", "TZ": "UTC", "TENURE_CONNECT": service.address}
+    assert tenure_command("once", "j", "--tick", last.isoformat(), "true", **zones).returncode == 0
+    assert tenure_command("once", "j", "--cron", cron, "echo", "ran", **zones).stdout == "ran\n"
 
 
 def test_crontab_in_another_zone_is_never_skipped_silently(service, tmp_path):

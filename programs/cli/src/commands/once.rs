@@ -1,5 +1,5 @@
 //! `tenure once` runs a program on one machine per tick, and `tenure schedule jobs` lists the last
-//! claimed tick of each job.
+//! claimed tick and the last result of each job.
 //!
 //! Every machine runs the same command and tries to claim the tick in the cluster. Only the machine
 //! whose claim succeeds runs the program.
@@ -7,7 +7,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, io};
 
 use jiff::Timestamp;
@@ -21,12 +21,17 @@ use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, OnLoss, StopPolicy};
 use crate::name::{Name, NameSyntax};
-use crate::zones::{self, StrayStart};
+use crate::zones::{self, CRON_DELAY_MS, StrayStart};
 use crate::{output, signals, time};
 
 const DETAILS: &str = "\
 COMMAND receives the job name in TENURE_JOB, the tick in TENURE_TICK and the fencing token in \
 TENURE_TOKEN. It should pass the token to every resource that it writes to.
+
+In a crontab, put the whole job into quotes. Otherwise the shell applies its redirections, pipes \
+and && on every machine:
+
+  0 * * * * tenure once db --every 1h -- sh -c 'dump > new && mv new app.sql'
 
 Exit status: that of COMMAND (128 + N if signal N killed it); 0, or the value of -E, if another \
 machine claimed the tick; 69 if the cluster has no quorum, in which case COMMAND does not run; 126 \
@@ -37,9 +42,10 @@ Each machine determines the tick from its own clock. A tick is current from 30 s
 until 30 s before the next tick, or half the interval if that is less. Small clock differences \
 therefore do not matter, and a machine that starts late finds the tick claimed.
 
---every counts in UTC, so use --cron for a local time of day. Without --zone, the command fails \
-with status 64 if the job has run since the previous tick at a time that is not a tick in this \
-machine's zone. That happens if the machines' zones differ, and can happen once after the \
+--every counts in UTC, so use --cron for a local time of day. Without --zone, it uses whichever of \
+CRON_TZ, TZ and the machine's zone has a tick now, or else the first of them. The command then \
+fails with status 64 if the job has run since the previous tick at a time that is not a tick in \
+that zone. That happens if the machines' zones differ, and can happen once after the \
 expression changes.
 
 A tick is started at most once: it is not retried if COMMAND fails or the machine crashes. A run \
@@ -47,14 +53,15 @@ that lasts past the next tick overlaps with that tick's run, unless you add a lo
 
   tenure once report --every 1h -- tenure lock -n report -- ./report
 
-A machine whose clock is ahead claims ticks early, and the job does not run again until real time \
-has passed them. To resume the job sooner, rename it.";
+A machine whose clock is ahead claims ticks early. If both its clock and the tick are over five \
+minutes ahead of the cluster's clock, the command fails with status 64 instead, and the other \
+machines run the job. If the cluster's own clock was ahead, the job does not run again until real \
+time has passed the claimed tick. To resume the job sooner, rename it.";
 
+/// Limit on each request that records a result. The job is over, so an outage is not worth a wait.
+const RESULT_TIMEOUT_MS: &str = "2000";
 /// The search path of execvp(3) if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
-
-/// How long after a matching time a start may still be cron's.
-const CRON_DELAY_MS: i64 = 5 * 60_000;
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -62,7 +69,7 @@ const CRON_DELAY_MS: i64 = 5 * 60_000;
 pub struct Args {
     #[command(flatten)]
     ticks: Ticks,
-    /// Time zone for --cron, such as Europe/Berlin [default: CRON_TZ, or this machine's zone]
+    /// Time zone for --cron, such as Europe/Berlin [default: one of this machine's zones]
     #[arg(long, conflicts_with = "tick")]
     zone: Option<String>,
     /// How long to wait for a quorum [default: request_timeout_ms if it is set, otherwise 30]
@@ -133,32 +140,58 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         let Some(Token(token)) = claimed else { return Ok(Exit(args.conflict_exit_code)) };
         program.env("TENURE_JOB", job.to_string());
         program.env("TENURE_TICK", &tick).env("TENURE_TOKEN", token.to_string());
-        supervisor.run(program, || Duration::MAX).map(|finished| finished.exit).inspect_err(|_| {
+        let start = Instant::now();
+        let result = supervisor.run(program, || Duration::MAX).map(|finished| finished.exit);
+        if result.is_err() {
             output::notice(format_args!("{job}, {tick}: claimed, but not started"));
-        })
+        }
+        let exit = result.as_ref().map_or_else(Error::exit, |exit| *exit);
+        if let Err(error) = record_result(job, Token(token), exit, start.elapsed(), context) {
+            tracing::debug!(%error, "cannot record the job's result");
+        }
+        result
     })
+}
+
+fn record_result(
+    job: &Name,
+    token: Token,
+    Exit(status): Exit,
+    duration: Duration,
+    context: &Context,
+) -> Result<()> {
+    let mut settings = context.client_settings()?;
+    settings.set("request_timeout_ms", RESULT_TIMEOUT_MS)?;
+    Ok(Client::open(&settings)?.finish_job(job.as_bytes(), token, status, duration)?)
 }
 
 pub fn jobs(args: JobsArgs, context: &Context) -> Result<Exit> {
     let prefix = args.prefix.unwrap_or_default();
     let row = |tick: JobTick| {
+        let result = tick.result.as_ref();
         json!({
             "job": Name::new(tick.job.as_bytes()),
             "tick": time::utc_time(tick.tick_ms),
             "node": tick.node,
             "token": tick.token,
             "age": Duration::from_millis(tick.age_ms).as_secs_f64(),
+            "finished_tick": result.map(|result| time::utc_time(result.tick_ms)),
+            "exit_status": result.map(|result| result.exit_status),
+            "duration": result.map(|r| Duration::from_millis(r.duration_ms).as_secs_f64()),
         })
     };
     let ticks = context.connect()?.job_ticks(prefix.as_bytes(), usize::MAX)?;
     let rows = Vec::from_iter(ticks.into_iter().map(row));
     context.out.table(
         &rows,
-        &["job", "tick", "node", "token", "age"],
+        &["job", "tick", "node", "token", "age", "finished_tick", "exit_status", "duration"],
         "no jobs have been claimed by `tenure once` or node.once()",
     )?;
-    if !rows.is_empty() && !context.out.is_json() {
-        output::notice("these are claims, not outcomes: a job may have failed, or never started");
+    let is_unknown = |row: &serde_json::Value| row["finished_tick"] != row["tick"];
+    if rows.iter().any(is_unknown) && !context.out.is_json() {
+        output::notice(
+            "if a job's last tick has not finished, it is running or its result was lost",
+        );
     }
     Ok(Exit::SUCCESS)
 }
@@ -172,8 +205,8 @@ fn period_ms(text: &str) -> Result<u64, &'static str> {
 struct DueTick {
     /// In Unix milliseconds.
     ms: i64,
-    /// The calendar and its zone, if the zone is this machine's default.
-    local: Option<(Calendar, String)>,
+    /// Without `--zone`, each of this machine's zones in which the tick is due, with its calendar.
+    local: Vec<(Calendar, String)>,
     /// Set if cron seems to have started the job by another time zone than that of the ticks.
     stray: Option<StrayStart>,
 }
@@ -191,12 +224,18 @@ fn due_tick(job: &Name, args: &Args, now: Timestamp) -> Result<DueTick> {
             Some(tick) => tick.as_millisecond(),
             None => due(&Calendar::of_job("", zone, every_ms.unwrap_or(0))?)?,
         };
-        return Ok(DueTick { ms, local: None, stray: None });
+        return Ok(DueTick { ms, local: Vec::new(), stray: None });
     };
     let machine = zones::machine_zones()?;
-    let zone = args.zone.as_deref().map_or_else(|| zones::default_name(&machine), Ok)?;
-    let calendar = Calendar::of_job(cron, zone, 0)?;
-    let ms = due(&calendar)?;
+    let (zone, defaults) = if let Some(zone) = &args.zone {
+        (zone.as_str(), Vec::new())
+    } else {
+        let names = zones::default_names(&machine, cron, now)?;
+        (names[0], names)
+    };
+    let ms = due(&Calendar::of_job(cron, zone, 0)?)?;
+    let local =
+        defaults.into_iter().map(|zone| Ok((Calendar::of_job(cron, zone, 0)?, zone.into())));
     // In another zone, the expression also matches at times that have nothing to do with this
     // start, so only a match that has just occurred counts.
     let stray = machine
@@ -207,17 +246,24 @@ fn due_tick(job: &Name, args: &Args, now: Timestamp) -> Result<DueTick> {
         Some(StrayStart { has_other_rules: true, message, .. }) => {
             Err(Error::usage(format!("cannot start {job}: {message}")))
         }
-        _ => Ok(DueTick { ms, local: args.zone.is_none().then(|| (calendar, zone.into())), stray }),
+        _ => Ok(DueTick { ms, local: local.collect::<Result<_>>()?, stray }),
     }
 }
 
 /// Fails if the job has run since this machine's previous tick, at a time that is not a tick here.
 /// The same crontab line has that effect on machines in different time zones.
-fn check_zone(job: &Name, tick_ms: i64, local: &(Calendar, String), last: &JobTick) -> Result<()> {
-    let (calendar, zone) = local;
-    if last.tick_ms >= tick_ms || calendar.next(last.tick_ms - 1) != Some(tick_ms) {
+fn check_zone(
+    job: &Name,
+    tick_ms: i64,
+    local: &[(Calendar, String)],
+    last: &JobTick,
+) -> Result<()> {
+    let is_foreign = |(calendar, _): &(Calendar, String)| {
+        last.tick_ms < tick_ms && calendar.next(last.tick_ms - 1) == Some(tick_ms)
+    };
+    let Some((_, zone)) = local.first().filter(|_| local.iter().all(is_foreign)) else {
         return Ok(());
-    }
+    };
     Err(Error::usage(format!(
         "cannot start {}: {} ran it for {}, which is not a tick in this machine's time zone ({}); \
          if the zones differ or the schedule has changed, pass the same --zone on every machine",
@@ -259,14 +305,14 @@ fn claim(job: &Name, args: &Args, due: &DueTick, context: &Context) -> Result<Op
         let message = format!("cannot start {job} for tick {tick}: {cause}");
         Error::from(tenure::base::Error::new(error.status(), message))
     };
-    if let Some(local) = &due.local {
+    if !due.local.is_empty() {
         let claims = match client.job_ticks(job.as_bytes(), 1) {
             // A client may be allowed to claim a job, but not to list the jobs.
             Err(error) if error.status() == Status::Forbidden => Vec::new(),
             result => result.map_err(failed)?,
         };
         if let Some(last) = claims.iter().find(|last| last.job.as_bytes() == job.as_bytes()) {
-            check_zone(job, tick_ms, local, last)?;
+            check_zone(job, tick_ms, &due.local, last)?;
         }
     }
     match client.once(job.as_bytes(), tick_ms) {

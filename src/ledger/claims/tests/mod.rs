@@ -5,7 +5,7 @@ use super::super::components::{ComponentOp, ComponentOutcome};
 use super::super::outcome::Outcome;
 use super::super::{Ledger, LimitKind, LogId, Params, Rejection, Restore, Stamp};
 use super::state::{JOBS_MAX, RETAINED_CLAIMS, RETENTION_MS};
-use super::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
+use super::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery, JobResult};
 use crate::base::{Key, SessionId, Token};
 
 struct ClaimsFixture {
@@ -126,4 +126,17 @@ fn old_jobs_are_evicted_for_new_ones() {
     let outcomes = fixture.apply(newer.collect());
     let rejected = outcomes.iter().filter(|outcome| **outcome == Outcome::Rejected(full));
     assert_eq!(rejected.count(), 2, "job00003 and job16383 are recent");
+}
+
+#[test]
+fn late_result_does_not_replace_that_of_a_later_tick() {
+    let mut fixture = ClaimsFixture::new();
+    let finish = |token, exit_status| {
+        let job = Key::new(b"job").unwrap();
+        Op::from(ClaimOp::Finish { job, token: Token(token), exit_status, duration_ms: 5 })
+    };
+    (1..=3).for_each(|n| assert_eq!(fixture.claim("job", n as i64, 1), claimed(n)));
+    fixture.apply(vec![finish(2, 7), finish(1, 0), finish(9, 0)]);
+    let result = JobResult { tick_ms: 2, exit_status: 7, duration_ms: 5 };
+    assert_eq!(fixture.infos()[0].result, Some(result));
 }

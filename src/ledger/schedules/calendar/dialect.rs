@@ -55,7 +55,7 @@ const ALIASES: [(&str, &str); 7] = [
 
 /// Returns the canonical form of `expression`: second, minute, hour, day of the month, month and
 /// day of the week, separated by single spaces.
-pub(super) fn canonicalize(expression: &str) -> CronResult<String> {
+pub(crate) fn canonicalize(expression: &str) -> CronResult<String> {
     let expression = expression.trim().to_ascii_uppercase();
     if expression.starts_with('@') {
         return expand_alias(&expression);

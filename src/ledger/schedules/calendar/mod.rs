@@ -21,9 +21,11 @@ use jiff::tz::TimeZone;
 
 use crate::base::text::excerpt;
 use crate::base::{Error, Result, process};
+use crate::ledger::bounds::{CRON_MAX, check_bytes};
 use crate::ledger::schedules::{Schedule, Throttle, WindowStatus};
 
 use self::cron::ZonedCron;
+pub(crate) use self::dialect::canonicalize as canonical_cron;
 use self::windows::ScheduleWindows;
 pub use self::windows::longest_window_ms;
 
@@ -79,6 +81,15 @@ pub fn zone(name: &str) -> Result<TimeZone> {
     process::with_enough_stack(|| jiff::tz::TimeZoneDatabase::bundled().get(name))?.map_err(|_| {
         Error::invalid("zone", format_args!("unknown time zone {name:?}", name = excerpt(name)))
     })
+}
+
+/// Returns whether a time zone is UTC, under whichever name.
+///
+/// # Errors
+/// As [`zone`].
+pub(crate) fn is_utc(name: &str) -> Result<bool> {
+    let (rules, epoch) = (zone(name)?, Timestamp::UNIX_EPOCH);
+    Ok(rules.to_offset(epoch).is_zero() && rules.following(epoch).next().is_none())
 }
 
 /// Returns the local minutes of the week on which the ticks of a fixed interval can fall.
@@ -157,18 +168,16 @@ impl Calendar {
     /// # Errors
     /// As [`Calendar::new_strict`]. An interval would ignore its zone, which must therefore be UTC.
     pub fn of_job(cron: &str, zone_name: &str, every_ms: u64) -> Result<Calendar> {
+        check_bytes("cron", cron, CRON_MAX)?;
         if zone_name.is_empty() {
             return Err(Error::invalid("zone", "is empty; omit it to use the default"));
         }
-        if cron.is_empty() {
-            let (rules, epoch) = (zone(zone_name)?, Timestamp::UNIX_EPOCH);
-            if !rules.to_offset(epoch).is_zero() || rules.following(epoch).next().is_some() {
-                let cause = format_args!(
-                    "{zone_name:?}: an interval counts from the Unix epoch in UTC; for a local \
-                     time of day, use a cron expression"
-                );
-                return Err(Error::invalid("zone", cause));
-            }
+        if cron.is_empty() && !is_utc(zone_name)? {
+            let cause = format_args!(
+                "{zone_name:?}: an interval counts from the Unix epoch in UTC; for a local time of \
+                 day, use a cron expression"
+            );
+            return Err(Error::invalid("zone", cause));
         }
         let (cron, zone) = (cron.to_owned(), zone_name.to_owned());
         Calendar::new_strict(&Schedule { cron, zone, every_ms, ..Schedule::default() })

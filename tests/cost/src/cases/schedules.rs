@@ -87,7 +87,7 @@ fn assign(
 }
 
 fn finish((run, token): (u64, Token), end: AttemptOutcome) -> OrchOp {
-    OrchOp::Finish { run, token, end, message: "m".repeat(MESSAGE_MAX), now_ms: 0 }
+    OrchOp::Finish { run, token, end, message: "m".repeat(MESSAGE_MAX), now_ms: 0, report: None }
 }
 
 fn remove(member: &mut Member, id: &str) {
@@ -255,7 +255,9 @@ fn task_graphs(member: &mut Member) {
     let attempts = assign(member, "job", usize::MAX, |_| worker);
     assert_eq!(attempts.len(), ATTEMPTS_MAX as usize);
     let task = TASKS_MAX as u16 - 1;
-    let fail = |&(run, token): &(u64, Token)| OrchOp::FinishTask { run, token, task, ok: false };
+    let fail = |&(run, token): &(u64, Token)| {
+        OrchOp::FinishTask { run, token, task, ok: false, report: None }
+    };
     run_all(member, attempts.iter().map(fail));
     let ((run, token), data) = (attempts[0], vec![0; CHECKPOINT_MAX]);
     let save = |task| OrchOp::Checkpoint { run, token, task, data: data.clone(), number: 1 };
@@ -378,7 +380,9 @@ fn ordinary_runs(member: &mut Member) {
     let attempts: Vec<_> = member
         .ledger
         .with_orchestrator(|state| (1..=10_000).map(|run| attempt(state, run)).collect());
-    let renew = |&(run, token): &_| OrchOp::Renew { run, token, progress: 0, has_started: true };
+    let renew = |&(run, token): &_| {
+        OrchOp::Renew { run, token, progress: 0, has_started: true, report: None }
+    };
     run_cheaply(member, attempts.iter().map(renew).collect());
     let succeed = |attempt: &(u64, Token)| finish(*attempt, AttemptOutcome::Succeeded);
     run_cheaply(member, attempts[..5_000].iter().map(succeed).collect());

@@ -3,7 +3,6 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value};
-use tenure::ledger::schedules::calendar::Calendar;
 use tenure::ledger::schedules::{RunScope, ScheduleInfo};
 
 use crate::error::Result;
@@ -56,7 +55,7 @@ impl ScheduleRow {
     pub fn new(schedule: &ScheduleInfo, now_ms: i64, precision: Precision) -> ScheduleRow {
         let definition = &schedule.definition;
         let kinds: Vec<&str> = definition.tasks.iter().map(|task| task.kind.as_str()).collect();
-        let next_ms = Calendar::new(definition).ok().and_then(|calendar| calendar.next(now_ms));
+        let next_ms = schedule.next_start(now_ms);
         ScheduleRow {
             id: Name::new(&definition.id),
             fires: match (definition.cron.as_str(), definition.every_ms) {

@@ -1,13 +1,15 @@
 //! `tenure schedule`: inspects and controls the orchestrator's schedules.
 
 mod format;
+mod history;
 
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use serde::Serialize;
-use serde_json::{Value, json};
-use tenure::ledger::schedules::{OrchQuery, OrchQueryResult, RunState, ScheduleInfo};
+use serde_json::json;
+use tenure::ledger::schedules::{
+    MANUAL_REASON, OrchQuery, OrchQueryResult, RunState, ScheduleInfo,
+};
 use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 use tenure_program::table::Table;
 
@@ -16,7 +18,7 @@ use super::once;
 use crate::context::Context;
 use crate::error::{Exit, Result};
 use crate::name::Name;
-use crate::output::Output;
+use crate::output::{self, Output};
 use crate::{signals, time, wait};
 
 /// Number of schedules per request.
@@ -24,14 +26,12 @@ const PAGE_SIZE: u32 = 1_000;
 
 const SCHEDULE_COLUMNS: &[&str] =
     &["id", "fires", "tasks", "scope", "enabled", "paused", "next", "problem"];
-const RUN_COLUMNS: &[&str] =
-    &["run", "tick", "target", "state", "attempt", "node", "started", "ended", "reason"];
 
 #[derive(clap::Subcommand)]
 pub enum Action {
     #[command(flatten)]
     Schedule(ScheduleAction),
-    /// Show when and where `tenure once` last claimed each job; not whether it succeeded
+    /// Show when and where `tenure once` last claimed each job, and its last exit status
     Jobs(once::JobsArgs),
 }
 
@@ -77,15 +77,11 @@ pub enum ScheduleAction {
         /// Schedule ID
         schedule: Name,
     },
-    /// List recently finished runs, oldest first
-    History {
-        /// Schedule ID
-        schedule: Name,
-        /// Maximum number of runs
-        #[arg(short = 'n', value_name = "N", default_value = "20")]
-        count: u32,
-    },
-    /// Show a schedule's next ticks
+    /// List what has run and what was missed, in one schedule or in all
+    ///
+    /// Without a schedule, also lists the active runs, and what keeps a schedule from running now.
+    History(history::Args),
+    /// Show a schedule's next ticks, without those that its windows exclude
     Next {
         /// Schedule ID
         schedule: Name,
@@ -159,10 +155,7 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
             orchestrator.remove(schedule.to_str()?, None)?;
             out.value(&json!({ "removed": schedule }), format_args!("{schedule}: removed"))?;
         }
-        ScheduleAction::History { schedule, count } => {
-            let runs = orchestrator.history(schedule.to_str()?, *count)?;
-            print_runs(&runs, "no finished runs", out)?;
-        }
+        ScheduleAction::History(args) => history::run(args, orchestrator, out)?,
         ScheduleAction::Next { schedule, count } => {
             for tick_ms in orchestrator.next_fires(schedule.to_str()?, None, *count)? {
                 let tick = timestamp(tick_ms, Precision::Milliseconds);
@@ -178,18 +171,28 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
     Ok(Exit::SUCCESS)
 }
 
-fn list(orchestrator: &Orchestrator, out: &Output) -> Result<()> {
-    let (mut table, mut after) = (Table::new(out, SCHEDULE_COLUMNS), String::new());
+/// Visits all schedules, in the order of their IDs.
+fn for_each_schedule(
+    orchestrator: &Orchestrator,
+    mut visit: impl FnMut(&ScheduleInfo) -> Result<()>,
+) -> Result<()> {
+    let mut after = String::new();
     while let OrchQueryResult::Schedules(page) =
         orchestrator.query(OrchQuery::Schedules { after, limit: PAGE_SIZE })?
         && let Some(last) = page.last()
     {
         after = last.definition.id.clone();
-        let now_ms = Timestamp::now().as_millisecond();
-        for schedule in &page {
-            table.push(&ScheduleRow::new(schedule, now_ms, Precision::of(out)))?;
-        }
+        page.iter().try_for_each(&mut visit)?;
     }
+    Ok(())
+}
+
+fn list(orchestrator: &Orchestrator, out: &Output) -> Result<()> {
+    let mut table = Table::new(out, SCHEDULE_COLUMNS);
+    for_each_schedule(orchestrator, |schedule| {
+        let now_ms = Timestamp::now().as_millisecond();
+        table.push(&ScheduleRow::new(schedule, now_ms, Precision::of(out)))
+    })?;
     table.finish("no schedules")
 }
 
@@ -208,12 +211,7 @@ fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
         let ending = problem.ending().map(|ending| format!(" ({ending})")).unwrap_or_default();
         out.text(format_args!("problem: {problem}{ending}"))?;
     }
-    print_runs(&schedule.runs, "no active runs", out)
-}
-
-fn print_runs(runs: &[impl Serialize], empty: &str, out: &Output) -> Result<()> {
-    let rows: Result<Vec<Value>> = runs.iter().map(|run| report(run, Precision::of(out))).collect();
-    out.table(&rows?, RUN_COLUMNS, empty)
+    history::print_active_runs(&schedule.runs, out)
 }
 
 fn pause(
@@ -243,7 +241,18 @@ fn start_run(args: &Run, orchestrator: &Orchestrator, out: &Output) -> Result<Ex
     let id = &args.schedule;
     let run = orchestrator.run_now(id.to_str()?, &request)?;
     out.value(&json!({ "schedule": id, "run": run }), format_args!("{id}: run {run}"))?;
-    if args.wait { wait_for_run(run, orchestrator, out) } else { Ok(Exit::SUCCESS) }
+    if args.wait {
+        return wait_for_run(run, orchestrator, out);
+    }
+    // The run exists even if this client may not read it.
+    if !out.is_json()
+        && let Ok(OrchQueryResult::ActiveRun(active)) = orchestrator.query(OrchQuery::Run(run))
+        && active.state == RunState::Due
+        && active.reason != MANUAL_REASON
+    {
+        output::notice(format_args!("run {run} waits: {}", active.reason));
+    }
+    Ok(Exit::SUCCESS)
 }
 
 fn wait_for_run(run: u64, orchestrator: &Orchestrator, out: &Output) -> Result<Exit> {
@@ -253,7 +262,11 @@ fn wait_for_run(run: u64, orchestrator: &Orchestrator, out: &Output) -> Result<E
         match &result {
             OrchQueryResult::ActiveRun(active) => {
                 let (state, seconds) = (active.state.as_str(), start.elapsed().as_secs());
-                out.progress(format_args!("waiting for run {run}: {state}, {seconds} s"));
+                let reason = match active.reason.as_str() {
+                    "" | MANUAL_REASON => String::new(),
+                    reason => format!(": {reason}"),
+                };
+                out.progress(format_args!("waiting for run {run}: {state}, {seconds} s{reason}"));
                 signals::sleep(wait::POLL_INTERVAL)?;
             }
             OrchQueryResult::FinishedRun { record, .. } => {
