@@ -170,6 +170,7 @@ pub(super) fn open_net(
         class: ConnectionClass::Client,
         to: None,
         address: process::label(),
+        has_acl_file: crate::base::codec::AppendedFlag(false),
     };
     let settings = net::NetSettings {
         backoff_max: Duration::from_millis(200),

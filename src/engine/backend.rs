@@ -26,8 +26,8 @@ use crate::ledger::{
 };
 use crate::store::{RedbState, SyncTimes};
 
-/// Maximum grants per [`Query::Grants`]. With maximum-length keys, this many grants
-/// fill half of a network message.
+/// Maximum rows of a [`Query::Grants`] or [`Query::Waits`]. With maximum-length keys, this many
+/// rows fill half of a network message.
 pub const GRANTS_PER_QUERY: usize = 512;
 
 /// Receives the result of a query.
@@ -227,6 +227,11 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// Like [`Backend::submit`], for the renewal of a grant that its holder has given up.
+    fn submit_trim(&self, request: &Request, done: Completion) {
+        self.submit(request, done);
+    }
+
     /// Stops the renewals that the engine itself sends for a session, so that its grants expire.
     fn abandon_session(&self, _session: SessionId) {}
 
@@ -299,6 +304,11 @@ impl Engine {
     /// See [`Backend::query_linearizable_async`].
     pub fn query_linearizable_async(&self, query: Query, done: QueryCompletion) {
         (**self).query_linearizable_async(query, exactly_once(done));
+    }
+
+    /// See [`Backend::submit_trim`].
+    pub(crate) fn submit_trim(&self, request: &Request, done: Completion) {
+        (**self).submit_trim(request, exactly_once(done));
     }
 
     /// Like [`Engine::submit`], but also drops `receipt` at the first response.

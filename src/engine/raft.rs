@@ -24,7 +24,7 @@ use crate::base::{
 use crate::consensus::{
     self, Consensus, ConsensusObserver, ConsensusOptions, ConsensusParts, DiskSpace,
     ElectionTiming, LocalIdentity, NodeAddresses, PeerNetwork, PeerServer, PeerTransport,
-    QueueBounds, Unconnected,
+    QueueBounds, QuotaReservation, Unconnected,
 };
 use crate::ledger::replication::GroupId;
 use crate::ledger::{
@@ -36,6 +36,7 @@ use crate::store::disk::Disk;
 use crate::store::{ClockMarkFile, DataDir, RedbState, StaleMarker, StateStore, SyncTimes, Wal};
 
 use super::backend::{Receipt, wait_id};
+use super::data_dir::explain_corruption;
 use super::delivery::OutcomeDelivery;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
@@ -67,6 +68,8 @@ pub struct RaftOptions {
     /// If this cluster replaces a lost cluster, the last fencing token that the lost cluster is
     /// known to have issued. Otherwise 0.
     pub previous_last_token: u64,
+    /// See [`crate::base::Config::set_temporary`].
+    pub is_temporary: bool,
     /// The ledger's parameters, which must be the same on all initial members.
     pub params: Params,
     /// Heartbeat interval and election timeouts.
@@ -227,6 +230,23 @@ impl ConsensusObserver for RaftEngineCore {
             || self.delivery.sink().needs_events()
     }
 
+    fn maintain(&self) {
+        self.clients.maintain_acl();
+    }
+
+    fn authorize(&self, client: &str, ledger: &Ledger, proposal: Request) -> Result<Request> {
+        self.clients.authorize(client, ledger, proposal)
+    }
+
+    fn reserve(
+        &self,
+        client: &str,
+        ledger: &Ledger,
+        proposal: &Request,
+    ) -> Result<Option<QuotaReservation>> {
+        self.clients.reserve(client, ledger, proposal).map(Some)
+    }
+
     fn handle_call(&self, payload: &[u8]) -> Result<Vec<u8>> {
         self.delivery.sink().handle_call(&super::CallOrigin::Member, payload)
     }
@@ -314,7 +334,7 @@ impl RaftEngine {
             disk_id: identity.disk_id,
             open_count: identity.open_count,
         };
-        RaftEngine::open_on(files, Some(dir), options, clock, sink)
+        RaftEngine::open_on(files, Some(dir), options, clock, sink).map_err(explain_corruption)
     }
 
     fn open_on(
@@ -382,6 +402,7 @@ impl RaftEngine {
                 join_token: None,
                 tokens_required: false,
                 previous_last_token: options.previous_last_token,
+                is_temporary: options.is_temporary,
                 params: options.params,
                 timing: options.timing,
                 timeout,
@@ -398,6 +419,7 @@ impl RaftEngine {
                     disk_id: files.disk_id,
                     instance_id,
                     incarnation,
+                    has_acl_file: !member.acl.allows_all(),
                 };
                 let network = PeerNetwork::open(
                     identity,
@@ -504,7 +526,7 @@ impl RaftEngine {
     /// `connect` receives the handler for client connections and the stored cluster incarnation.
     #[cfg(test)]
     pub(crate) async fn open_simulated(
-        options: ConsensusOptions,
+        (options, acl): (ConsensusOptions, Arc<AclTable>),
         (log, state, clock_marks): (Wal, RedbState, Option<ClockMarkFile>),
         clock: Arc<dyn Clock>,
         disk_space: DiskSpace,
@@ -513,7 +535,7 @@ impl RaftEngine {
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let (state, sync_times) = (Arc::new(state), log.sync_times().clone());
-        let access = ClientAccess::new(Arc::default(), usize::MAX, clock.clone());
+        let access = ClientAccess::new(acl, usize::MAX, clock.clone());
         let core = RaftEngineCore::new(sink, &state, access, None);
         let transport = connect(Arc::new(core.clients.clone()), stored_incarnation(&state)?).await;
         let observer = core.clone();
@@ -562,15 +584,25 @@ impl RaftEngine {
         self.consensus.read_local(|ledger| self.core.clients.effective_acl(ledger))
     }
 
-    /// Checks that the serving groups could continue under the ACL `text`.
-    pub fn check_new_acl(&self, text: &str) -> Result<()> {
+    /// Returns whether this member has no `acl_file`, and is still catching up with a log that may
+    /// contain an ACL. An empty ledger does not count, because it has nothing to protect.
+    pub fn awaits_acl(&self) -> bool {
+        self.core.clients.awaits_acl()
+            && self.consensus.read_local(|ledger| ledger.applied().index != 0)
+    }
+
+    /// Checks that the serving groups could continue under the ACL `text`. If `text` is empty and
+    /// no member has an `acl_file` any more, also erases the recorded one.
+    pub fn prepare_acl(&self, text: &str) -> Result<()> {
+        // The checks below read the local ledger, which this query brings up to date.
+        self.consensus.query(Query::Counts)?;
         self.consensus.read_local(|ledger| ledger.acl().check_replacement(text))?;
-        let acl = self.core.clients.permissions_under(text)?;
+        let (acl, erasure) = self.core.clients.plan_acl(text)?;
         let mut next = Some(GroupId::default());
         while let Some(after) = next {
             next = self.consensus.read_local(|ledger| acl.check_keeps_groups(ledger, after))?;
         }
-        Ok(())
+        erasure.map_or(Ok(()), |erasure| self.execute(&erasure).map(drop))
     }
 
     /// Returns the host and process ID of a client's session that is attached to this member.

@@ -11,15 +11,19 @@
 //!
 //! 1. It registers its watches again. Each watch receives the current state and reports the
 //!    differences from the last state that it saw.
-//! 2. It resends every waiting acquire with its original sequence number. The ledger deduplicates
-//!    the request, so the lock is not acquired twice, and the response gives the wait's status.
+//! 2. It checks with a linearizable read which of its waiting acquires are still queued, and
+//!    resends the others with their original sequence numbers. The ledger deduplicates such a
+//!    request, so the lock is not acquired twice, and the response says how the wait has ended.
 //! 3. It checks every grant that it believes it holds with a linearizable read, and reports a grant
 //!    that no longer exists as lost.
 //!
 //! Step 2 covers only acquires that are already known to be waiting. If the `Queued` response to an
 //! acquire arrives after the reconnect, step 2 has missed that acquire. The client therefore
 //! records its number of reconnects when it submits an acquire. If that number has changed when
-//! `Queued` arrives, the acquire is resent.
+//! `Queued` arrives, the acquire is checked.
+//!
+//! A slow cluster makes its clients change their member. A reconnect must therefore cost no write
+//! for anything that is unchanged, or the clients would slow the cluster down further.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
@@ -41,11 +45,11 @@ use crate::client::{
 };
 use crate::ledger::{
     Event, GrantId, GrantStatus, HolderChange, KeyPattern, LedgerCounts, LockView, Op, Outcome,
-    Query, QueryResult, Rejection, Request, TerminationReason, WatchStart,
+    Query, QueryResult, Rejection, Request, TerminationReason, WaitId, WatchStart,
 };
 use crate::net::AdminCommand;
 
-/// Delay before retrying a resent acquire or a grant check while the cluster is unavailable.
+/// Delay before retrying a resent acquire or a check while the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed watch registration.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -177,11 +181,11 @@ impl ClientEngineCore {
             Ok(Outcome::Queued { .. }) if self.delivery.is_parked(op) => {
                 let mut state = self.state();
                 drop(state.waits.insert(op, request));
-                let has_reconnected = state.connection_count != connection_count;
+                let connection = state.connection_count;
                 drop(state);
-                if has_reconnected {
+                if connection != connection_count {
                     // The event that ends the wait may have been lost with the previous connection.
-                    self.resend_acquire(op);
+                    self.verify_waits(vec![op], connection);
                 }
             }
             Ok(Outcome::Queued { .. }) => {}
@@ -199,6 +203,39 @@ impl ClientEngineCore {
                 self.complete(op, result);
             }
         }
+    }
+
+    /// Resends those of the waiting acquires `ops` that are no longer queued in the ledger. Retries
+    /// until the cluster responds, or until a connection after `connection` checks them anew.
+    fn verify_waits(self: &Arc<ClientEngineCore>, ops: Vec<SessionRequestId>, connection: u64) {
+        let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
+        let state = self.state();
+        let with_wait = |op: SessionRequestId| {
+            let key = requested_keys(state.waits.get(&op)?).first()?.clone();
+            Some((op, WaitId { session: op.session, key, req: op.req }))
+        };
+        let (ops, waits): (Vec<_>, Vec<_>) = ops.into_iter().filter_map(with_wait).unzip();
+        if state.connection_count != connection || ops.is_empty() {
+            return;
+        }
+        drop(state);
+        let core = self.clone();
+        link.query_async(
+            ClientQuery::Ledger(Query::Waits(waits)),
+            move |response| match response {
+                Ok(ClientQueryResult::Ledger(QueryResult::Waits(are_queued))) => {
+                    let ended = ops.into_iter().zip(are_queued).filter(|(_, is_queued)| !is_queued);
+                    ended.for_each(|(op, _)| core.resend_acquire(op));
+                }
+                Err(error) if error.status() == Status::Unavailable => {
+                    if let Some(link) = core.link.get().and_then(Weak::upgrade) {
+                        link.retry_within(RETRY_DELAY, move || core.verify_waits(ops, connection));
+                    }
+                }
+                // During an upgrade, a member may not know the query yet.
+                _ => ops.into_iter().for_each(|op| core.resend_acquire(op)),
+            },
+        );
     }
 
     /// Resends a waiting acquire with its original sequence number, to learn the status of the
@@ -432,7 +469,9 @@ impl SessionListener for Arc<ClientEngineCore> {
         let held: Vec<GrantId> = held.collect();
         let connection = state.connection_count;
         drop(state);
-        waiting.into_iter().for_each(|op| self.resend_acquire(op));
+        for page in waiting.chunks(GRANTS_PER_QUERY) {
+            self.verify_waits(page.to_vec(), connection);
+        }
         for page in held.chunks(GRANTS_PER_QUERY) {
             self.verify_grants(page.to_vec(), connection);
         }
@@ -677,11 +716,7 @@ impl Backend for ClientEngine {
     fn local_counts(&self) -> Result<LedgerCounts> {
         let state = self.core.state();
         let held = || state.sessions.values().flat_map(|owned| &owned.held);
-        let waiting = state.waits.values().filter_map(|request| match &request.op {
-            Op::Acquire { key, .. } => Some(std::slice::from_ref(key)),
-            Op::AcquireAll { keys, .. } => Some(keys.as_slice()),
-            _ => None,
-        });
+        let waiting = state.waits.values().map(requested_keys);
         let keys: HashSet<&Key> =
             held().map(|(_, grant)| &grant.key).chain(waiting.clone().flatten()).collect();
         Ok(LedgerCounts {
@@ -730,6 +765,15 @@ impl Backend for ClientEngine {
 
     fn as_cluster(&self) -> Option<ClusterEngine<'_>> {
         Some(ClusterEngine::Client(self))
+    }
+}
+
+/// Returns the locks that a request asks for.
+fn requested_keys(request: &Request) -> &[Key] {
+    match &request.op {
+        Op::Acquire { key, .. } => std::slice::from_ref(key),
+        Op::AcquireAll { keys, .. } => keys,
+        _ => &[],
     }
 }
 
@@ -792,6 +836,57 @@ mod tests {
         let forgotten = receiver.recv_timeout(*LIMIT).unwrap();
         assert_eq!(forgotten.unwrap_err().status(), Status::Unavailable);
         drop(member);
+    }
+
+    #[test]
+    fn reconnect_resends_only_the_waits_that_have_ended() {
+        let cluster = RaftTestCluster::new(1);
+        let _member = cluster.open(0).unwrap();
+        let client = TestClient::new(connect(&cluster, "c1", &[0]), 1);
+        let other = TestClient::new(connect(&cluster, "c2", &[0]), 2);
+        let (core, session) = (&client.engine.core, client.session);
+        let count = GRANTS_PER_QUERY as u64 + 2;
+        let name = |req: u64| format!("k{req}");
+        let keys = Vec::from_iter((1..=count).map(|req| key(&name(req))));
+        let tokens = Vec::from_iter((1..=count).map(|req| other.try_acquire(&name(req), req)));
+        let (sender, receiver) = mpsc::channel();
+        for req in 1..=count {
+            let op = match acquire(&name(req), Some(u64::MAX), req) {
+                Op::Acquire { spec, wait_ms, .. } if req == 2 => {
+                    Op::AcquireAll { keys: keys[1..3].to_vec(), spec, wait_ms, req }
+                }
+                op => op,
+            };
+            let sender = sender.clone();
+            let done = Box::new(move |result| drop(sender.send((req, result))));
+            client.engine.submit(&Request { session, seq: 0, op }, done);
+        }
+        wait_until("all waits are queued", || core.state().waits.len() as u64 == count);
+        // The client misses the grant of the first lock, because it has forgotten the wait.
+        let op = SessionRequestId { session, req: 1 };
+        let request = core.state().waits.remove(&op).unwrap();
+        other.run(Op::Release { key: keys[0].clone(), token: tokens[0].unwrap() }).unwrap();
+        assert!(matches!(receiver.recv_timeout(*LIMIT), Ok((1, Ok(Outcome::Granted { .. })))));
+        core.delivery.park(op, Box::new(move |result| drop(sender.send((1, result)))));
+        core.state().waits.insert(op, request);
+        // Spoil the other requests, so that a resend would end their waits with a rejection.
+        for request in core.state().waits.values_mut() {
+            match &mut request.op {
+                Op::Acquire { req: 1, .. } => {}
+                Op::Acquire { spec, .. } | Op::AcquireAll { spec, .. } => {
+                    (request.seq, spec.ttl_ms) = (client.engine.next_seq(session), 0);
+                }
+                _ => unreachable!(),
+            }
+        }
+
+        core.reconnected();
+        assert!(matches!(receiver.recv_timeout(*LIMIT), Ok((1, Ok(Outcome::Granted { .. })))));
+        // The response to a resend would arrive before that of a later operation.
+        client.engine.lock(&keys[0]).unwrap();
+        client.try_acquire("last", count + 1).unwrap();
+        assert!(receiver.try_recv().is_err(), "a wait that is still queued was resent");
+        assert_eq!(core.state().waits.len() as u64, count - 1);
     }
 
     #[test]

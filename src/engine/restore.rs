@@ -64,6 +64,7 @@ pub fn restore_snapshot(
     clock: &dyn Clock,
     pause: &mut dyn FnMut(Duration) -> Result<()>,
 ) -> Result<RestoredMember> {
+    let config = &config.with_absolute_paths()?;
     let node = NodeId::new(required(config, "node_id")?)?;
     let (path, status) = (Path::new(required(config, "data_dir")?), snapshot.status());
     check_cluster_name(&status, config.get("cluster_id")?)?;

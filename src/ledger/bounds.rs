@@ -30,11 +30,11 @@ pub const RETRY_ON_MAX: (usize, usize) = (64, 256);
 /// the first [`super::schedules::MESSAGE_MAX`] bytes.
 pub const TEXT_MAX: usize = 64 << 10;
 
-pub(super) fn check_bytes(
-    field: &str,
-    text: &(impl AsRef<[u8]> + ?Sized),
-    max: usize,
-) -> Result<()> {
+/// Like [`check_count`], for the size of a string.
+///
+/// # Errors
+/// See [`check_count`].
+pub fn check_bytes(field: &str, text: &(impl AsRef<[u8]> + ?Sized), max: usize) -> Result<()> {
     match text.as_ref().len() {
         length if length > max => {
             Err(Error::invalid(field, format_args!("{length} bytes exceeds the limit of {max}")))
@@ -49,7 +49,11 @@ pub(super) fn check_node_name(field: &str, name: &str) -> Result<()> {
     NodeId::from_argument(field, name).map(drop)
 }
 
-pub(super) fn check_count(field: &str, items: usize, max: usize) -> Result<()> {
+/// Checks the length of a list. Call it before the items are converted or copied.
+///
+/// # Errors
+/// [`crate::base::Status::InvalidArgument`], naming the field and the limit.
+pub fn check_count(field: &str, items: usize, max: usize) -> Result<()> {
     if items > max {
         Err(Error::invalid(field, format_args!("{items} items exceeds the limit of {max}")))
     } else {

@@ -226,6 +226,10 @@ pub struct QueryContext<'a> {
     /// The ledger time, in ms.
     pub(super) now: u64,
     pub(super) sessions: &'a Sessions,
+    /// True from a forced recovery until an operator confirms the recovered state.
+    pub(super) awaits_confirmation: bool,
+    /// See [`super::recovery::RecoveryFloors::token`].
+    pub(super) token_floor: Token,
 }
 
 /// A component's view of the ledger while it applies an operation.

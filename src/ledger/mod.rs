@@ -54,6 +54,7 @@ mod summary;
 pub(crate) mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
+mod token_clock;
 mod view;
 mod watch_registry;
 
@@ -68,10 +69,10 @@ pub(crate) use admission::LATEST_LEVEL_MARKER;
 pub(crate) use bounds::limit_to_usize;
 pub use bounds::{
     CRON_MAX, ENTRY_MAX, HOLDERS_MAX, KEYS_MAX, KINDS_MAX, LABELS_MAX, METADATA_MAX, OPERATION_MAX,
-    PAGE_MAX, REQUEST_NAMES_MAX, RETRY_ON_MAX, TEXT_MAX,
+    PAGE_MAX, REQUEST_NAMES_MAX, RETRY_ON_MAX, TEXT_MAX, check_bytes, check_count,
 };
 pub(crate) use claims::check_tick;
-pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
+pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery, JobResult};
 pub use clock::Stamp;
 pub use command::{LogEntry, Op, Request};
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
@@ -102,9 +103,11 @@ pub use state::{Ledger, LogId};
 pub use summary::LedgerSummary;
 #[cfg(any(test, tenure_fuzz, tenure_cost))]
 pub(crate) use testing::bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
+#[cfg(feature = "cluster")]
+pub(crate) use token_clock::{CLOCK_TOKENS, bootstrap_token};
 pub use view::{
     BusiestLocks, ClientUsage, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView,
     KeyPattern, LastIssued, LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant,
-    SessionInfo, WaiterView, WatchStart,
+    SessionInfo, WaitId, WaiterView, WatchStart,
 };
 pub use watch_registry::WatchRegistry;

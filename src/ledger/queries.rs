@@ -8,7 +8,7 @@ use crate::base::{Error, Key, Result, Status};
 use super::acl::{AclQuery, AclQueryResult};
 use super::catalog::{
     CatalogBatches, CatalogChangeRow, CatalogHostRow, CatalogObjects, CatalogPosition,
-    CatalogQuery, CatalogQueryResult,
+    CatalogQuery, CatalogQueryResult, ReloadVerdict,
 };
 use super::gates::{CampaignedLease, GateQuery, GateQueryResult};
 use super::reads::{Query, QueryResult};
@@ -149,6 +149,14 @@ pub struct LatestCatalogPosition;
 typed_query!(|_: LatestCatalogPosition| -> CatalogPosition {
     CatalogQuery::Position;
     CatalogQueryResult::Position(position) => position,
+});
+
+/// Returns the result of [`CatalogQuery::Reload`].
+pub struct ReloadFrom(pub CatalogPosition);
+
+typed_query!(|query: ReloadFrom| -> ReloadVerdict {
+    CatalogQuery::Reload(query.0);
+    CatalogQueryResult::Reload(verdict) => verdict,
 });
 
 /// Returns the names of the members whose hosts validate proposed catalog changes.

@@ -8,12 +8,15 @@ use super::bounds::PAGE_MAX;
 use super::components::{ComponentQuery, ComponentResult};
 use super::view::{
     BusiestLocks, GrantId, GrantStatus, LastIssued, LedgerCounts, LockView, OldestHolder,
-    SessionGrant, SessionInfo,
+    SessionGrant, SessionInfo, WaitId,
 };
 
 /// Maximum number of rows in a page of claims, gate leases or issued leases. With the longest keys,
 /// such a page still fits into one message.
 pub const PAGE_ROWS: usize = 512;
+
+/// The level of [`Query::Waits`].
+const WAIT_QUERIES: FeatureLevel = FeatureLevel(4);
 
 /// Returns the number of rows in the page for a query with this limit.
 pub(super) fn page_rows(limit: u64) -> usize {
@@ -62,8 +65,11 @@ pub enum Query {
     Grants(Vec<GrantId>),
     /// A lock's oldest holder. The cost does not depend on the number of holders or waiters.
     Holder(Key),
-    /// The bounds for a command that ends others' grants or sessions. It needs no permission.
+    /// The bounds for a command that ends others' grants or sessions, and cluster time. It needs no
+    /// permission.
     LastIssued,
+    /// Whether each of these requests is still in its lock's queue.
+    Waits(Vec<WaitId>),
 }
 
 impl Query {
@@ -81,6 +87,7 @@ impl Query {
             | Query::Holder(_) => FeatureLevel::FIRST,
             Query::Component(query) => query.feature_level(),
             Query::LastIssued => BOUNDED_COMMANDS,
+            Query::Waits(_) => WAIT_QUERIES,
         }
     }
 
@@ -94,6 +101,7 @@ impl Query {
             | Query::Held { limit, .. }
             | Query::Busiest { limit, .. } => *limit,
             Query::Grants(grants) => grants.len() as u64,
+            Query::Waits(waits) => waits.len() as u64,
             Query::Lock(_)
             | Query::Holder(_)
             | Query::Sessions { .. }
@@ -132,4 +140,6 @@ pub enum QueryResult {
     Holder(Option<OldestHolder>),
     /// The bounds.
     LastIssued(LastIssued),
+    /// One answer per request, in the order of the query.
+    Waits(Vec<bool>),
 }

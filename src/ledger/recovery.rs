@@ -22,7 +22,8 @@
 //! # Why no token is issued twice
 //!
 //! A survivor lacks only the last few entries, so raising the token counter by a fixed amount (the
-//! *gap*) skips all their tokens.
+//! *gap*) skips all their tokens. If those entries have raised the counter to cluster time,
+//! then the recovered member does so too; see [`super::token_clock`].
 //!
 //! A fixed gap is not enough for a snapshot file. The file can be restored many times, and no disk
 //! remembers the earlier restores. Only the wall clock orders the restores, so a restore raises the
@@ -42,7 +43,10 @@ use super::state::Ledger;
 
 /// The amount by which counters jump. The log entries that a survivor lacks cannot have advanced
 /// any counter this far.
-const COUNTER_GAP: u64 = 1 << 32;
+pub(super) const COUNTER_GAP: u64 = 1 << 32;
+/// The distance between the random gaps of a counter that follows the clock. Multiples of
+/// [`COUNTER_GAP`] would put it days ahead, and a restore in that time would lower it again.
+const CLOCK_STEP: u64 = 1 << 24;
 /// The gap for session serial numbers, which have only 40 bits. Unlike tokens, serial numbers need
 /// not follow the wall clock. Two clusters that were restored from the same state may issue the
 /// same session IDs, but no client sees both: a client stays with the first cluster that it
@@ -115,11 +119,14 @@ impl Ledger {
 
     /// Recovers the ledger of a surviving member.
     ///
-    /// Future tokens exceed `last_known_token` by at least `steps` * 2^32. The caller picks `steps`
-    /// at random, so that two members that are both recovered by mistake are unlikely to issue the
-    /// same tokens. `now_us` is the time of the recovery, in Unix µs.
+    /// Future tokens exceed `last_known_token` by at least 2^32, and by more for each of the
+    /// `steps` after the first. The caller picks `steps` at random, so that two members that are
+    /// both recovered by mistake are unlikely to issue the same tokens. `now_us` is the time of the
+    /// recovery, in Unix µs.
     pub fn recover(&mut self, last_known_token: u64, steps: u64, now_us: u64) {
-        let last_token = self.common.last_token.max(last_known_token) + steps * COUNTER_GAP;
+        let known = self.common.last_token.max(last_known_token);
+        let step = if self.common.follows_clock(Token(known)) { CLOCK_STEP } else { COUNTER_GAP };
+        let last_token = known + COUNTER_GAP + steps.saturating_sub(1) * step;
         self.force_recovery(Recovery::Survivor, last_token, now_us);
     }
 

@@ -28,6 +28,7 @@ use super::replication::ReplicationTable;
 use super::schedules;
 use super::sessions::Sessions;
 use super::spec::Spec;
+use super::token_clock::CLOCK_TOKENS;
 use super::view::{
     BusiestLocks, ClientUsage, FirstHolder, GrantId, GrantStatus, HolderChange, KeyPattern,
     LastIssued, LedgerCounts, LockView, OldestHolder, SessionAuth, SessionInfo, WatchStart,
@@ -156,10 +157,12 @@ impl Ledger {
         self.record_decisions(first_token, &events[first_event..]);
     }
 
-    /// Moves the position, the level and the clock to those of an entry.
+    /// Moves the position, the level, the clock and the token counter to those of an entry.
     #[inline(always)]
     pub(super) fn begin_entry(&mut self, at: LogId, entry: &LogEntry) {
         debug_assert!(at.index > self.applied.index, "entries must be applied once, in order");
+        // The bootstrap of a temporary cluster has left the counter at 0, so that it starts at 1.
+        let starts_at_one = self.applied == LogId::default() && self.common.last_token == 0;
         self.applied = at;
         #[cfg(test)]
         if let Some(entries) = &mut *crate::base::sync::lock(&RECORDED_ENTRIES) {
@@ -169,6 +172,9 @@ impl Ledger {
             self.raise_level(request.op.feature_level());
         }
         self.common.decisions.clear();
+        if !self.clock.is_anchored_by(at.term, entry.stamp.instance_id) && !starts_at_one {
+            self.common.raise_tokens_to(entry.unix_ms);
+        }
         let (before, max_step_ms) = (self.clock.now(), self.common.params.max_step_ms);
         self.clock.advance(&entry.stamp, at.term, max_step_ms);
         let now = self.clock.now();
@@ -279,6 +285,7 @@ impl Ledger {
                 max_token: self.last_token(),
                 max_session: self.sessions.max_id(),
                 level: self.level(),
+                unix_ms: self.last_unix_ms(),
             }),
             Query::Held { session, limit } => QueryResult::Held(self.locks.held_by(
                 &self.sessions,
@@ -288,8 +295,17 @@ impl Ledger {
             Query::Grants(grants) => {
                 QueryResult::Grants(grants.iter().map(|grant| self.grant_status(grant)).collect())
             }
+            Query::Waits(waits) => {
+                let is_queued = |wait| self.locks.is_queued(&self.sessions, self.clock.now(), wait);
+                QueryResult::Waits(waits.iter().map(is_queued).collect())
+            }
             Query::Component(query) => {
-                let cx = QueryContext { now: self.clock.now(), sessions: &self.sessions };
+                let cx = QueryContext {
+                    now: self.clock.now(),
+                    sessions: &self.sessions,
+                    awaits_confirmation: self.components.replication.table().settings.frozen,
+                    token_floor: self.common.floors.token,
+                };
                 QueryResult::Component(self.components.query(query, &cx))
             }
             Query::Busiest { prefix, limit } => {
@@ -432,6 +448,11 @@ impl Ledger {
     /// Raises the feature level, unless it is already that high.
     pub(crate) fn raise_level(&mut self, level: FeatureLevel) {
         if level > self.common.level {
+            if self.common.level < CLOCK_TOKENS && level >= CLOCK_TOKENS {
+                // The next entry then counts as a new leader's. Tokens thus become large while the
+                // operator is watching, and not in some later failover.
+                self.clock.reset_anchor();
+            }
             self.common.level = level;
             let now = LedgerTime::from_millis(self.clock.now());
             self.components.replication.set_level(level, now);

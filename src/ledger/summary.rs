@@ -11,7 +11,7 @@ pub struct LedgerSummary {
     pub sessions: u64,
     /// Number of grants and waiters.
     pub locks: u64,
-    /// Whether the ledger has an ACL.
+    /// Whether the ledger has an ACL, which may be the record of an `acl_file`.
     pub has_acl: bool,
     /// Number of schedules.
     pub schedules: usize,
@@ -35,7 +35,7 @@ impl Ledger {
             last_token: counts.last_token,
             sessions: counts.sessions,
             locks: counts.locks,
-            has_acl: !self.acl().is_empty(),
+            has_acl: !self.acl().is_empty() || !components.acl.server_table().is_empty(),
             schedules: components.schedules.schedule_count(),
             jobs: components.claims.job_count(),
             catalog_objects: components.catalog.object_count(),

@@ -60,6 +60,17 @@ pub struct GrantId {
     pub token: Token,
 }
 
+/// Identifies a request that waits for a lock.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WaitId {
+    /// Session that made the request.
+    pub session: SessionId,
+    /// The lock, or any of the locks if the request names several.
+    pub key: Key,
+    /// The request ID.
+    pub req: u64,
+}
+
 /// Status of a grant in one member's copy of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GrantStatus {
@@ -165,6 +176,8 @@ pub struct LastIssued {
     pub max_session: SessionId,
     /// The ledger's feature level. An operation of a higher level would raise it.
     pub level: FeatureLevel,
+    /// The cluster time of the last log entry, in Unix ms. An idle cluster's is far in the past.
+    pub unix_ms: u64,
 }
 
 /// The keys that a watch covers.

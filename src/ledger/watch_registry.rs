@@ -51,7 +51,8 @@ impl WatchRegistry {
         self.patterns.exact(key).is_some()
     }
 
-    pub(super) fn matches(&self, key: &Key) -> bool {
+    /// Returns whether any watch covers this key.
+    pub(crate) fn matches(&self, key: &Key) -> bool {
         self.patterns.matching(key.as_bytes()).next().is_some()
     }
 }

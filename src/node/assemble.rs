@@ -99,6 +99,7 @@ fn open_durable_or_cluster(
             node: id.clone(),
             member,
             previous_last_token: first_token,
+            is_temporary: config.is_temporary(),
             params: ledger_params(config)?,
             timing,
             timeout: Duration::from_millis(config.number("request_timeout_ms")?),

@@ -150,13 +150,22 @@ impl Node {
 
     /// Returns whether access to the cluster is restricted. That is the case if this node uses TLS
     /// or a shared secret, or is a member that enforces an ACL. A service that exposes this node's
-    /// data must then authenticate its own users. Never fails and contacts no other node.
+    /// data must then authenticate its own users. A member can learn of an ACL at any time, so ask
+    /// for each request. Never fails and contacts no other node.
     pub fn restricts_access(&self) -> bool {
         let context = &self.0.context;
         let is_set = |name| context.config.get(name).is_ok_and(|value| !value.is_empty());
         let engine = context.engine.as_cluster().filter(|_| !context.is_forked());
         let has_acl = || engine?.member().map(|member| !member.client_acl().allows_all());
         is_set("tls_cert") || is_set("secret_file") || has_acl().unwrap_or(false)
+    }
+
+    /// Returns whether [`Node::restricts_access`] may be false only because this member has not
+    /// caught up with the log since it started.
+    pub(crate) fn awaits_acl(&self) -> bool {
+        let context = &self.0.context;
+        let engine = context.engine.as_cluster().filter(|_| !context.is_forked());
+        engine.and_then(ClusterEngine::member).is_some_and(|member| member.awaits_acl())
     }
 
     /// Returns the client ACL exactly as it was passed to [`Node::set_acl`], or an empty string
@@ -172,7 +181,8 @@ impl Node {
 
     /// Replaces the client ACL and quotas on all members at once. Each line has the form `CLIENT
     /// PREFIX PERMISSION...` or `CLIENT quota N%`. If `text` is empty, each member falls back to
-    /// its `acl_file` setting. See `docs/operations/security.md`.
+    /// its `acl_file` setting, and if no member has one, every client has all permissions. See
+    /// `docs/operations/security.md`.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the invalid line, or a replica group that would lose
@@ -187,7 +197,7 @@ impl Node {
         }
         // A client's request is checked by the member that receives it.
         if let Some(member) = engine.member() {
-            member.check_new_acl(text)?;
+            member.prepare_acl(text)?;
         }
         let op = AclOp::Set(text.to_owned());
         match self.0.session.command(op)? {

@@ -11,9 +11,9 @@ use crate::base::text::excerpt;
 use crate::base::user_file::UserFile;
 use crate::base::{Clock, Config, Error, NodeId, Result, SystemRng};
 use crate::client;
-use crate::consensus::{ElectionTiming, NodeAddresses};
+use crate::consensus::{ElectionTiming, MEMBERS_MAX, NodeAddresses};
 use crate::engine::MemberOptions;
-use crate::ledger::AclTable;
+use crate::ledger::{AclTable, check_count};
 use crate::net::{
     self, Party, Secret, Tcp, TcpOptions, Tls, TlsFiles, TlsOwner, TransportSecurity,
 };
@@ -75,14 +75,17 @@ fn is_loopback(host: &str) -> bool {
         || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn split_list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|part| !part.is_empty())
+/// Splits a setting that lists members.
+fn split_list<'a>(config: &'a Config, setting: &str) -> Result<impl Iterator<Item = &'a str>> {
+    let parts = config.get(setting)?.split(',').map(str::trim).filter(|part| !part.is_empty());
+    check_count(setting, parts.clone().count(), MEMBERS_MAX)?;
+    Ok(parts)
 }
 
 /// Parses the names and addresses of the initial members.
 fn initial_members(config: &Config, node: &NodeId) -> Result<Vec<(String, String)>> {
     let mut members: Vec<(String, String)> = Vec::new();
-    for peer in split_list(config.get("peers")?) {
+    for peer in split_list(config, "peers")? {
         let (name, address) = peer.split_once('=').ok_or_else(|| {
             Error::invalid(
                 "peers",
@@ -115,7 +118,7 @@ fn initial_members(config: &Config, node: &NodeId) -> Result<Vec<(String, String
 fn seeds(config: &Config) -> Result<Vec<String>> {
     let own = [config.get("advertise")?, config.get("listen")?];
     let mut addresses: Vec<String> = Vec::new();
-    for seed in split_list(config.get("seeds")?) {
+    for seed in split_list(config, "seeds")? {
         validate_dial_address("seeds", seed)?;
         // A node recognizes itself among the seeds by the spelling of its address.
         let seed = own.into_iter().find(|own| own.eq_ignore_ascii_case(seed)).unwrap_or(seed);
@@ -408,7 +411,7 @@ pub(super) fn client(
         }
     }
     let mut addresses: Vec<String> = Vec::new();
-    for address in split_list(config.get("connect")?) {
+    for address in split_list(config, "connect")? {
         validate_dial_address("connect", address)?;
         if !addresses.iter().any(|a| a.eq_ignore_ascii_case(address)) {
             addresses.push(address.to_owned());

@@ -221,11 +221,10 @@ impl NodeContext {
 
     /// Marks the node as poisoned. If the node is not running, returns false and changes nothing.
     pub(super) fn begin_poison(&self, reason: &str) -> bool {
-        let first = self.lifecycle.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok();
-        if first {
-            let _ = self.poison_reason.set(reason.to_owned());
-        }
-        first
+        // The reason is stored first, because a call that sees the new state reports it.
+        self.lifecycle.load(SeqCst) == RUNNING
+            && self.poison_reason.set(reason.to_owned()).is_ok()
+            && self.lifecycle.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok()
     }
 
     pub(super) fn poison_message(&self) -> Option<&str> {

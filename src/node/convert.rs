@@ -15,6 +15,7 @@ pub(super) fn parse_keys(keys: &[&[u8]]) -> Result<Vec<Key>> {
     if keys.is_empty() {
         return Err(Error::invalid("keys", "must not be empty"));
     }
+    ledger::check_count("keys", keys.len(), ledger::KEYS_MAX)?;
     keys.iter().map(|k| Key::for_host(k)).collect()
 }
 

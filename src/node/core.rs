@@ -106,7 +106,11 @@ impl NodeCore {
         takeover: Option<Takeover>,
     ) -> Result<Session> {
         let state = self.new_session(name, ttl_ms, takeover);
-        state.open(takeover)?;
+        match state.open(takeover) {
+            // An outage must not keep the host from starting. The keeper retries.
+            Err(error) if takeover.is_none() && error.status() == Status::Unavailable => {}
+            opened => opened?,
+        }
         Ok(self.register_session(state))
     }
 

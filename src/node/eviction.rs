@@ -20,8 +20,13 @@ use crate::ledger::{BOUNDED_COMMANDS, LastIssued, Op, Outcome, Query, QueryResul
 
 /// Returns `None` if the ledger must not be sent a bounded operation.
 fn read_bounds(engine: &Engine) -> Result<Option<LastIssued>> {
+    Ok(read_last_issued(engine)?.filter(|last| last.level >= BOUNDED_COMMANDS))
+}
+
+/// Returns `None` if the ledger is certainly below the level that introduced this query.
+pub(super) fn read_last_issued(engine: &Engine) -> Result<Option<LastIssued>> {
     match engine.query(Query::LastIssued) {
-        Ok(QueryResult::LastIssued(last)) => Ok((last.level >= BOUNDED_COMMANDS).then_some(last)),
+        Ok(QueryResult::LastIssued(last)) => Ok(Some(last)),
         Ok(other) => Err(queries::unexpected(&other)),
         // A member that lacks the query keeps its ledger below the level. A lock service lacks the
         // operation too, and its error for that names the caller's command.
@@ -42,7 +47,7 @@ pub(crate) struct CurrentHolders<'a> {
     engine: &'a Engine,
     key: Key,
     /// `None` stands for whoever holds the lock when the operation arrives.
-    max_token: Option<Token>,
+    pub(super) max_token: Option<Token>,
 }
 
 impl<'a> CurrentHolders<'a> {
@@ -53,6 +58,11 @@ impl<'a> CurrentHolders<'a> {
         let is_group = key.as_bytes().starts_with(GROUP_LOCK_PREFIX);
         let bounds = if is_group { None } else { read_bounds(engine)? };
         Ok(CurrentHolders { engine, key, max_token: bounds.map(|bounds| bounds.max_token) })
+    }
+
+    /// Returns the holders that an earlier [`CurrentHolders::read`] has found to have `max_token`.
+    pub(super) fn up_to(engine: &'a Engine, key: &[u8], max_token: Option<Token>) -> Result<Self> {
+        Ok(CurrentHolders { engine, key: Key::new(key)?, max_token })
     }
 
     /// Returns whether the grant of this lock that has `token` is one of them.

@@ -7,6 +7,8 @@
 mod assemble;
 #[cfg(feature = "cluster")]
 pub(crate) mod change_check;
+#[cfg(feature = "cluster")]
+mod claim_clock;
 mod clocks;
 mod closing;
 #[cfg(feature = "cluster")]
@@ -63,7 +65,7 @@ pub use crate::base::histogram::DurationSummary;
 #[cfg(feature = "cluster")]
 pub use crate::client::Member;
 #[cfg(feature = "cluster")]
-pub use crate::consensus::{ProposalCounts, RaftMetrics};
+pub use crate::consensus::{MEMBERS_MAX, ProposalCounts, RaftMetrics};
 #[cfg(feature = "cluster")]
 pub use crate::consensus::{SnapshotFile, SnapshotStatus, SurvivorStatus};
 pub use crate::engine::EngineKind;
@@ -77,12 +79,15 @@ pub use crate::gossip::{PeerChange, PeerState};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, HistoryRange, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
-pub(crate) use crate::net::EXPIRY_WARNING_S;
-#[cfg(feature = "cluster")]
 #[doc(hidden)]
-pub use crate::net::{CertificateUsage, ChainExpiry, check_external_chain, parse_private_key};
+pub use crate::net::{
+    CertificateUsage, ChainExpiry, check_certificate, check_external_chain, is_renewal_due,
+    parse_private_key, parse_signing_key,
+};
 #[cfg(feature = "cluster")]
-pub use crate::net::{ChainLink, ClientCertificate, MemberHealth, SecurityMode};
+pub use crate::net::{
+    ChainLink, ClientCertificate, MemberHealth, NextRenewal, Revocations, SecurityMode,
+};
 pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};
@@ -342,6 +347,7 @@ impl Node {
         env: Env,
         service: Option<Arc<dyn LockService>>,
     ) -> Result<Node> {
+        let config = &config.with_absolute_paths()?;
         let open_engine = |env: &mut Env, sink: Arc<NodeEventSink>| {
             let configured_id = match config.get("node_id")? {
                 "" => None,
@@ -477,7 +483,7 @@ impl Node {
         &self.0.context.id
     }
 
-    /// Returns the settings that the node was opened with.
+    /// Returns the settings that the node was opened with. Their paths are absolute.
     pub fn config(&self) -> &Config {
         &self.0.context.config
     }
@@ -501,7 +507,8 @@ impl Node {
     }
 
     /// Opens an additional session, which acts as a separate lock owner in this process. The node
-    /// renews it automatically.
+    /// renews it automatically. During an outage, the session opens later, as the default session
+    /// does.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `name` is not a valid node ID or `ttl` is out of range;

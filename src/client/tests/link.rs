@@ -132,6 +132,7 @@ pub(super) fn member_net(
         class: ConnectionClass::Client,
         to: None,
         address: String::new(),
+        has_acl_file: Default::default(),
     };
     let net = Net::new(net::NetSetup {
         transport,

@@ -91,6 +91,7 @@ impl FuzzedMember {
             node: NodeId::new("m").unwrap(),
             member: Some(member),
             previous_last_token: 0,
+            is_temporary: false,
             params: Params::default(),
             timing: ElectionTiming {
                 heartbeat: ms(20),
@@ -152,6 +153,7 @@ fn non_member_hello(role: PartyRole) -> Hello {
         class: ConnectionClass::Client,
         to: None,
         address: String::new(),
+        has_acl_file: Default::default(),
     }
 }
 

@@ -78,6 +78,7 @@ impl RaftTestCluster {
             node,
             member: Some(member),
             previous_last_token: 0,
+            is_temporary: false,
             params: Params::default(),
             timing: ElectionTiming {
                 heartbeat: scaled(Duration::from_millis(60)),

@@ -71,6 +71,9 @@ fn component_event(op: &ComponentOp) -> Option<HistoryEvent> {
     Some(match op {
         ComponentOp::Acl(AclOp::Set(text)) if text.is_empty() => event(None, "acl remove".into()),
         ComponentOp::Acl(AclOp::Set(_)) => event(None, "acl set".into()),
+        ComponentOp::Acl(AclOp::SetDefault(text)) if text.is_empty() => {
+            event(None, "acl remove of the recorded acl_file".into())
+        }
         ComponentOp::Acl(AclOp::SetDefault(_)) => event(None, "acl set from acl_file".into()),
         ComponentOp::Replication(ReplicationOp::Command { command, force, .. }) => {
             replication_event(command, *force)

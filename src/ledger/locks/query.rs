@@ -10,7 +10,7 @@ use super::super::outcome::{Outcome, TerminationReason};
 use super::super::sessions::Sessions;
 use super::super::spec::RenewalMode;
 use super::super::view::{
-    GrantId, GrantStatus, HolderView, LockView, OldestHolder, SessionGrant, WaiterView,
+    GrantId, GrantStatus, HolderView, LockView, OldestHolder, SessionGrant, WaitId, WaiterView,
 };
 use super::hooks::LockHolder;
 use super::lock_ops::granted;
@@ -32,6 +32,17 @@ impl LockTable {
         }
         let is_revoked = self.records[record].awaits_confirmation();
         Some(if is_revoked { GrantStatus::Revoked } else { GrantStatus::Held })
+    }
+
+    /// Returns whether a request of a live session is in its lock's queue.
+    pub(crate) fn is_queued(&self, sessions: &Sessions, now: u64, wait: &WaitId) -> bool {
+        let entry = self.find(wait.key.borrowed());
+        let record = entry.and_then(|entry| self.find_request(entry, wait.session, wait.req));
+        record.is_some_and(|record| {
+            // The index knows only the session's slot, which a later session may have.
+            let owner = self.owner(sessions, record);
+            self.records[record].is(WAITING) && owner.id == wait.session && owner.is_alive(now)
+        })
     }
 
     /// Iterates over a key's unexpired grants, oldest first.

@@ -810,6 +810,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
                 end: AttemptOutcome::Failed,
                 message: text(n),
                 now_ms: 1,
+                report: None,
             })
         },
     },

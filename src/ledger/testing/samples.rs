@@ -258,14 +258,17 @@ pub(crate) fn operations() -> Vec<Sample<Op>> {
             window: WindowStatus::Open { until_ms: i64::MAX },
         });
         Component(C::Schedules(OrchOp::Renew { .. })) =>
-            Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1, has_started: true });
+            Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1, has_started: true,
+                report: None });
         Component(C::Schedules(OrchOp::Checkpoint { .. })) =>
             Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1],
                 number: 0 });
         Component(C::Schedules(OrchOp::FinishTask { .. })) =>
-            Op::from(OrchOp::FinishTask { run: 1, token: Token(2), task: 0, ok: true });
+            Op::from(OrchOp::FinishTask { run: 1, token: Token(2), task: 0, ok: true,
+                report: None });
         Component(C::Schedules(OrchOp::Finish { .. })) => Op::from(OrchOp::Finish {
             run: 1, token: Token(2), end: AttemptOutcome::Succeeded, message: text(), now_ms: 1,
+            report: None,
         });
         Component(C::Schedules(OrchOp::Cancel { .. })) =>
             Op::from(OrchOp::Cancel { run: 2, reason: text(), now_ms: 1 });
@@ -283,6 +286,9 @@ pub(crate) fn operations() -> Vec<Sample<Op>> {
             Component(C::Acl(AclOp::Set("ops * admin".into())));
         Component(C::Acl(AclOp::SetDefault(_))) => AclOp::SetDefault("ops * admin".into()).into();
         Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
+        Component(C::Claims(ClaimOp::Finish { .. })) => Op::from(ClaimOp::Finish {
+            job: key("job"), token: Token(2), exit_status: 1, duration_ms: 9,
+        });
 
         Component(C::Replication(ReplicationOp::Join { .. })) =>
             probe::join_table(NodeSpec::default());
@@ -355,6 +361,8 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
         Query::Grants(_) => Query::Grants(vec![
             GrantId { session: SESSION, key: key("shared"), token: f.shared() },
         ]);
+        Query::Waits(_) =>
+            Query::Waits(vec![WaitId { session: SESSION, key: key("shared"), req: 1 }]);
         Query::Busiest { .. } =>
             Query::Busiest { prefix: Vec::new(), limit: 10 },
             Query::Busiest { prefix: f.last_keys(), limit: 10 };
@@ -427,5 +435,7 @@ pub(crate) fn queries() -> Vec<Sample<Query>> {
             Component(C::Catalog(CatalogQuery::Changes(0)));
         Component(C::Catalog(CatalogQuery::Position)) =>
             Component(C::Catalog(CatalogQuery::Position));
+        Component(C::Catalog(CatalogQuery::Reload(_))) =>
+            Component(C::Catalog(CatalogQuery::Reload(Default::default())));
     }
 }

@@ -63,7 +63,7 @@ impl Gate {
     ) -> Result<Gate> {
         let context = session.context.clone();
         NodeId::from_argument("gate", name)?;
-        let config = context.config.with_gate_overrides(overrides)?;
+        let config = context.config.with_gate_overrides(overrides)?.with_absolute_paths()?;
         let options = GateOptions::from_config(&config)?;
         let device = Some(config.get("gate.watchdog_device")?).filter(|path| !path.is_empty());
         let watchdog = device.map(|path| registry.watchdogs.share(path)).transpose()?;

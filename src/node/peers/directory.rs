@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result, SessionId, Status, task};
+use crate::base::{Error, Key, Result, SessionId, Status, task, watch};
 use crate::engine::{ClientEngine, LedgerReader};
 use crate::gossip::{Departure, Directory, KeyRing, ListedHost};
 use crate::ledger::gossip::{

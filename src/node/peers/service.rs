@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, mpsc as channel};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Clock, Result, Rng, SystemRng, task};
+use crate::base::{Clock, Result, Rng, SystemRng, task, watch};
 use crate::gossip::{
     Detector, DetectorOptions, Directory, GossipInput, GossipOutputs, GossipRejection, ListedHost,
     MESSAGE_MAX, OwnListing, PeerChange, PeerRecord,

@@ -68,19 +68,21 @@ pub struct ProcessInfo {
     pub tls_ca: Option<String>,
     /// Absolute path of `tls_cert`.
     pub tls_cert: Option<String>,
+    /// Absolute path of `tls_revoked`.
+    pub tls_revoked: Option<String>,
 }
 
 impl ProcessInfo {
     fn of(context: &NodeContext) -> ProcessInfo {
         let path = |setting| {
-            let path = std::path::absolute(context.config.get(setting).unwrap_or_default());
-            path.map(|path| path.display().to_string()).ok()
+            context.config.get(setting).ok().filter(|path| !path.is_empty()).map(str::to_owned)
         };
         ProcessInfo {
             pid: std::process::id(),
             data_dir: path("data_dir"),
             tls_ca: path("tls_ca"),
             tls_cert: path("tls_cert"),
+            tls_revoked: path("tls_revoked"),
         }
     }
 }

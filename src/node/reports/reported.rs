@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::base::json;
 use crate::gate::{DenialReason, GateMode, GatePhase, GateStatus};
-use crate::net::{ChainLink, ClientCertificate, SecurityMode};
+use crate::net::{ChainLink, ClientCertificate, NextRenewal, Revocations, SecurityMode};
 use crate::node::{
     ClusterRole, ClusterStatus, EngineKind, EventLevel, EventScope, LedgerLease, MemberHealth,
     NodeReport, NodeStatus, ProcessInfo,
@@ -141,8 +141,21 @@ pub(crate) struct ReportedNet {
     #[serde(deserialize_with = "or_default")]
     pub certificate_link: Option<ChainLink>,
     #[serde(deserialize_with = "or_default")]
+    pub certificate_renewal: Option<NextRenewal>,
+    #[serde(deserialize_with = "or_default")]
     pub client_certificates: Vec<ClientCertificate>,
     pub reload_error: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub revocations: Option<Revocations>,
+}
+
+impl ReportedNet {
+    /// Returns `None` if the member has no certificate.
+    pub fn next_renewal(&self) -> Option<NextRenewal> {
+        let link = self.certificate_link.unwrap_or(ChainLink::Leaf);
+        let of_older_member = |expires_s| NextRenewal::of_unknown_lifetime(link, expires_s);
+        self.certificate_renewal.or(self.certificate_expires_s.map(of_older_member))
+    }
 }
 
 impl ReportedNode {
@@ -256,8 +269,10 @@ impl From<ClusterStatus> for ReportedCluster {
                 rejected: net.rejected,
                 certificate_expires_s: net.certificate_expires_s,
                 certificate_link: net.certificate_link,
+                certificate_renewal: net.certificate_renewal,
                 client_certificates: net.client_certificates,
                 reload_error: net.reload_error,
+                revocations: net.revocations,
             }),
         }
     }
@@ -278,6 +293,15 @@ mod tests {
         let report = node.report();
         let remote = ReportedNode::parse(&serde_json::to_vec(&report).unwrap()).unwrap();
         assert_eq!(format!("{remote:?}"), format!("{:?}", ReportedNode::from(report)));
+    }
+
+    #[test]
+    fn certificates_of_an_older_member_still_become_due() {
+        let report = br#"{"status": {"cluster": {"net": {"certificate_expires_s": 1300000,
+            "client_certificates": [{"name": "db", "expires_s": 1200000, "link": "leaf"}]}}}}"#;
+        let net = ReportedNode::parse(report).unwrap().status.cluster.unwrap().net.unwrap();
+        assert!(!net.next_renewal().unwrap().due);
+        assert!(net.client_certificates[0].renewal().due);
     }
 
     #[test]

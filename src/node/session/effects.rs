@@ -113,7 +113,7 @@ impl SessionState {
 
     /// Submits a request. Returns what the engine has reported on this thread during the call.
     fn submit(self: &Arc<Self>, submission: Submission) -> Vec<Report> {
-        let Submission { row, mut request, needs_seq, needs_receipt } = submission;
+        let Submission { row, mut request, needs_seq, needs_receipt, is_trim } = submission;
         let (engine, session) = (&self.context.engine, request.session);
         if needs_seq {
             request.seq = engine.next_seq(session);
@@ -145,6 +145,8 @@ impl SessionState {
         _ = SUBMITTING.try_with(|rows| rows.borrow_mut().push((key, Vec::new())));
         if needs_receipt {
             engine.submit_with_receipt(&request, Box::new(Receipt(self.clone(), row)), done);
+        } else if is_trim {
+            engine.submit_trim(&request, done);
         } else {
             engine.submit(&request, done);
         }

@@ -13,6 +13,7 @@ use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::ledger::{KeyPattern, Op, Outcome, SessionGrant};
 use crate::node::convert::{not_holder, unexpected};
 use crate::node::event::LossReason;
+use crate::node::eviction::CurrentHolders;
 use crate::node::options::{Contenders, LocalHolder, TTL_MAX};
 use crate::node::watch::Watch;
 
@@ -38,6 +39,23 @@ impl Session {
         reason: &str,
         force_after: Option<Duration>,
     ) -> Result<u64> {
+        let bound = if token.is_none() { self.eviction_bound(key)? } else { None };
+        self.revoke_up_to(key, bound, token, reason, force_after)
+    }
+
+    /// Like [`Session::revoke`]. Without a `token`, it uses a bound from
+    /// [`Session::eviction_bound`].
+    ///
+    /// # Errors
+    /// See [`Session::revoke`].
+    pub fn revoke_up_to(
+        &self,
+        key: &[u8],
+        bound: Option<Token>,
+        token: Option<Token>,
+        reason: &str,
+        force_after: Option<Duration>,
+    ) -> Result<u64> {
         let session = self.ready()?;
         let force_after_ms = match force_after {
             None => None,
@@ -50,7 +68,7 @@ impl Session {
             Some(t) => Some(t.as_millis() as u32),
         };
         if token.is_none() {
-            let holders = crate::node::eviction::CurrentHolders::read(&self.context.engine, key)?;
+            let holders = CurrentHolders::up_to(&self.context.engine, key, bound)?;
             return holders.revoke(session, reason, force_after_ms);
         }
         let op =

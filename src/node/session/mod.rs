@@ -34,6 +34,7 @@ use self::holder::{Step, in_doubt, is_retried_after, session_closed};
 use super::context::NodeContext;
 use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
+use super::eviction::CurrentHolders;
 use super::options::{Holder, LockOptions, TTL_MAX, ttl_ms};
 use super::wake::Deadline;
 use crate::base::completion::exactly_once;
@@ -211,8 +212,8 @@ impl Session {
     }
 
     /// Gives up a manually renewed grant now, but keeps its lock from others for `delay`. That
-    /// outlasts this process, but not the session's TTL. Until then, [`Session::renew`] takes the
-    /// grant back. A nested acquisition is only undone.
+    /// outlasts this process, but not the session's TTL. The grant cannot be renewed meanwhile. A
+    /// nested acquisition is only undone.
     ///
     /// # Errors
     /// Those of [`Session::release`]. [`Status::InvalidArgument`] if the node renews the grant, or
@@ -388,6 +389,12 @@ impl Session {
         receive(&self.submit(|holder, step, done| holder.overwrite(step, session, op, done)))?
     }
 
+    /// Like [`Session::overwrite`], but does not block, and calls `done` with the response.
+    #[cfg(feature = "cluster")]
+    pub(crate) fn overwrite_async(&self, session: SessionId, op: Op, done: Completion) {
+        self.state.step(|holder, step| holder.overwrite(step, session, op, exactly_once(done)));
+    }
+
     /// Executes an operation that needs no session, such as an operator's command. One that
     /// overwrites something borrows this session's sequence numbers, if the session is open.
     ///
@@ -458,9 +465,12 @@ impl Session {
         let session = self.check()?;
         let key = Key::new(key)?;
         ttl_ms(ttl)?;
-        let expired = || Error::new(Status::NotHolder, "cannot renew the lock: it has expired");
+        let expired = || {
+            self.check_not_closed()?;
+            Err(Error::new(Status::NotHolder, "cannot renew the lock: it has expired"))
+        };
         if self.state.grants.has_expired(token) {
-            return Err(expired());
+            return expired();
         }
         // An automatically renewed grant keeps its TTL, which determines the renewal interval.
         let ttl = self.state.grants.ttl_ns(token).map_or(ttl, Duration::from_nanos);
@@ -468,13 +478,13 @@ impl Session {
         match self.overwrite(session, op)? {
             Outcome::Renewed { .. } if self.state.grants.has_expired(token) => {
                 self.release_lost(session, key, token);
-                Err(expired())
+                expired()
             }
             Outcome::Renewed { .. } => {
                 // The ledger's answer can promise too much: the session may end sooner in this
                 // view, and a release by another thread may be on its way.
                 let remaining = self.remaining(key.as_bytes(), token);
-                if remaining.is_zero() { Err(expired()) } else { Ok(remaining) }
+                if remaining.is_zero() { expired() } else { Ok(remaining) }
             }
             Outcome::NotHolder { current } => {
                 self.state.grants.remove_matching(key.as_bytes(), token);
@@ -493,10 +503,34 @@ impl Session {
     /// # Errors
     /// The common errors; see [`super::Node`].
     pub fn force_release(&self, key: &[u8], delay: Duration) -> Result<bool> {
+        self.force_release_up_to(key, self.eviction_bound(key)?, delay)
+    }
+
+    /// Reads the highest token that a command which ends the grants of `key` should affect, or
+    /// `None` if it cannot be bounded. A caller that can be cancelled reads this as a step of its
+    /// own, so that the command cannot affect a grant that is made after the cancellation.
+    ///
+    /// # Errors
+    /// The common errors; see [`super::Node`].
+    pub fn eviction_bound(&self, key: &[u8]) -> Result<Option<Token>> {
         self.ready()?;
+        Ok(CurrentHolders::read(&self.context.engine, key)?.max_token)
+    }
+
+    /// Like [`Session::force_release`], with a bound from [`Session::eviction_bound`].
+    ///
+    /// # Errors
+    /// See [`Session::force_release`].
+    pub fn force_release_up_to(
+        &self,
+        key: &[u8],
+        bound: Option<Token>,
+        delay: Duration,
+    ) -> Result<bool> {
+        self.check()?;
         let delay_ms =
             u32::try_from(delay.as_millis()).map_err(|_| Error::invalid("delay", "too long"))?;
-        super::eviction::CurrentHolders::read(&self.context.engine, key)?.force_release(delay_ms)
+        CurrentHolders::up_to(&self.context.engine, key, bound)?.force_release(delay_ms)
     }
 
     /// Returns the lock's holder, or the holder with the lowest token if there are several.

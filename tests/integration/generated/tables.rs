@@ -250,6 +250,9 @@ fn settings_reference_is_current() {
          also be `export TENURE_NAME=value`, but nothing is expanded. Numbers, keywords and\n\
          addresses may have quotes and a trailing comment. Paths, prefixes and names may not,\n\
          because these could be part of the value: such a line is rejected.\n\n\
+         A relative path starts from the working directory at the time when the node or the gate\n\
+         opens, not from the directory of the settings file. Symbolic links stay in the path, so\n\
+         you can rotate a file by replacing a link. `exit_dir` must be absolute.\n\n\
          The `tenure` command also reads each setting from a variable: `gate.mode` is\n\
          `TENURE_GATE_MODE` ([details](command.md#settings)).\n\n\
          In Python, settings are keyword arguments, with `_` in place of `.`: `gate.mode`\n\

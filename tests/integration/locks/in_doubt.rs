@@ -224,7 +224,10 @@ fn close_stops_handlers_without_waiting_for_quorum() {
             scope.spawn(|| wait_until("the handler stops", || stop_seen.load(SeqCst))).join();
         // Restore quorum, so that `close` returns even if the test fails.
         let _restarted = members.open(0);
-        closing.join().unwrap().unwrap();
+        // A close gives up on a cluster that is gone, so it may not wait for a slow restart.
+        if let Err(error) = closing.join().unwrap() {
+            assert!(error.message().ends_with("has no recorded result"), "{error}");
+        }
         assert!(stopped.is_ok(), "the handler did not stop until quorum was restored");
     });
 }

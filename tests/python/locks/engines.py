@@ -1,7 +1,8 @@
 """Drives the public lock API of each engine at random, and compares it with one reference model.
 
 `make test-all PARTS=engines` runs fresh seeds on each. No step depends on the machine's speed: a
-lease either outlasts the run, or is checked only for ending too early.
+key must not become free before the time that its holder was promised. It has become free too late
+if it waits for a TTL of ``LONG``, which outlasts the run.
 """
 
 from __future__ import annotations
@@ -10,15 +11,18 @@ import contextlib
 import random
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import dataclass
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 
 import tenure
 from cluster import Cluster
-from etcdserver import etcd
+from etcdserver import EtcdServer
 from lockmodel import SEMAPHORE_LIMIT, LockModel, Request
+from minimumhold import ENDINGS, minimum_hold
 from sweep import sweep
 from waiting import LIMIT, wait_until
 
@@ -27,7 +31,7 @@ LONG = 3_000
 """Seconds that outlast a run."""
 BULK_SIZES = (3, 600, 2_500, 4_500, 17_000)
 """Just above each batch: of a query, of releases, of a listing, and of a watch's first state."""
-SETTINGS = {"session_ttl": LONG, "request_timeout": LIMIT}
+SETTINGS = {"session_ttl": LONG, "request_timeout": LIMIT, "gate_refresh_window": 10}
 
 
 def outcome(call, *arguments, **options):
@@ -51,6 +55,21 @@ def eventually(what, read, expected):
         raise AssertionError(f"{what}: {found[0]!r:.300}, not {expected!r:.300}") from None
 
 
+@dataclass
+class Service:
+    """The processes that keep the locks of a cluster or of etcd."""
+
+    setting: tuple[str, str]
+    """The setting with which a node reaches them."""
+    outage: Callable[[], contextlib.AbstractContextManager]
+    directory: Path
+
+    def open_node(self):
+        node = tenure.Node(**dict([self.setting]), **SETTINGS)
+        node.wait_ready(timeout=LIMIT)
+        return node
+
+
 class View:
     """The holders that a watch has reported."""
 
@@ -68,8 +87,8 @@ class View:
 class Round:
     """Three sessions and some gates that compete for three keys."""
 
-    def __init__(self, rng, name, nodes, has_ledger, bulk_sizes):
-        self.rng, self.name, self.nodes = rng, name, nodes
+    def __init__(self, rng, name, nodes, service, has_ledger, bulk_sizes):
+        self.rng, self.name, self.nodes, self.service = rng, name, nodes, service
         # A lock service has only exclusive locks, and shows neither its queue nor its changes.
         self.has_ledger, self.bulk_sizes = has_ledger, bulk_sizes
         has_slots = nodes[0].status()["engine"] in {"durable", "client"}
@@ -87,7 +106,7 @@ class Round:
     def new_session(self, node):
         return self.nodes[node].session(self.new_name(), ttl=LONG)
 
-    def run(self, steps):
+    def run(self, steps, has_slow_steps):
         weights = {
             self.try_acquire: 10,
             self.acquire_all: 3,
@@ -107,6 +126,9 @@ class Round:
         plan = self.rng.choices(list(weights), list(weights.values()), k=steps)
         for size in self.bulk_sizes:
             plan.insert(self.rng.randrange(steps), lambda size=size: self.bulk(size))
+        slow = [self.shorten, *([self.outage, self.minimum_hold] if self.service else [])]
+        for step in slow if has_slow_steps else []:
+            plan.insert(self.rng.randrange(steps), step)
         for number, step in enumerate(plan):
             try:
                 step()
@@ -169,7 +191,11 @@ class Round:
                         "loss", lambda g=grant: (g.held, g.lost.reason), (False, holding.loss)
                     )
         for gate in self.gates:
-            assert gate.check() == any(h.request.gate is gate for h in model.holdings)
+            if any(holding.request.gate is gate for holding in model.holdings):
+                # A gate is closed for as long as a stalled machine does not refresh it.
+                wait_until(gate.check, "the gate is open")
+            else:
+                assert not gate.check()
         assert not any(r.result and r.result.done() for r in model.queue + model.unsent)
         if self.view:
             oldest = [holders[0] for holders in map(model.holders, self.keys) if holders]
@@ -274,6 +300,7 @@ class Round:
             holders = [self.node.holder(holding.key)]
         (seen,) = (holder.remaining for holder in holders if holder.token == holding.token)
         assert grant.remaining <= seen, "the holder counts on more than others see"
+        assert seen <= ttl + 1, "others wait for longer than the holder has asked"
 
     def annotate(self):
         (holding, grant), metadata = self.some_grant(), self.rng.choice([b"", b"n", b"y" * 1_024])
@@ -350,11 +377,53 @@ class Round:
         grant = outcome(holder.try_acquire, key, ttl=0.3, renew="manual")
         if grant == "UnavailableError":
             return
-        promised = time.monotonic() + grant.remaining
-        with rival.acquire(key, ttl=LONG, timeout=LIMIT) as successor:
-            assert time.monotonic() >= promised
-            assert successor.token > grant.token
+        self.take_over(rival, key, grant.token, time.monotonic() + grant.remaining)
         assert outcome(grant.release) == "NotHolderError"
+
+    def take_over(self, rival, key, token, promised):
+        with rival.acquire(key, ttl=LONG, timeout=LIMIT) as successor:
+            assert time.monotonic() >= promised, "the key was free too early"
+            assert successor.token > token
+
+    def shorten(self):
+        """The last renewal decides when a key becomes free, even if its node has closed."""
+        key, ttls = self.new_name(), self.rng.choice([[1], [LONG / 2, 1], [3, LONG, 1], [2, 3]])
+        with self.service.open_node() if self.service else self.new_session(0) as holder:
+            grant = holder.acquire(key, ttl=LONG, renew="manual")
+            # A stall makes a short renewal time out, or come too late.
+            if any(isinstance(outcome(grant.renew, ttl=ttl), str) for ttl in ttls):
+                return
+            promised = time.monotonic() + grant.remaining
+        self.take_over(self.rng.choice(self.sessions), key, grant.token, promised)
+
+    def minimum_hold(self):
+        """A key is free when its hold ends, whatever has become of the holder's process."""
+        key, rival = self.new_name(), self.rng.choice(self.sessions)
+        hold = key, self.rng.choice([0.3, 1, 2.5]), self.rng.choice(ENDINGS)
+        with minimum_hold(self.service.directory, self.service.setting, *hold) as (token, end):
+            if self.rng.random() < 0.5:
+                self.take_over(rival, key, token, end)
+                return
+            wait_until(lambda: self.node.holder(key) is None, f"the hold ends: {hold}")
+            assert time.monotonic() >= end, "the key was free too early"
+            grant = rival.try_acquire(key)
+            assert grant is not None, "the key is still busy after its hold"
+            grant.release()
+
+    def outage(self):
+        """What was released during an outage is free afterwards. Nothing else changes."""
+        self.try_acquire()
+        held = [h for h in self.model.holdings if self.is_held(h) and len(h.grants) == 1]
+        released = self.rng.sample(held, self.rng.randint(min(len(held), 1), len(held)))
+        with self.service.outage():
+            releases = [self.threads.submit(outcome, h.grants.pop().release) for h in released]
+            # A cluster's client waits for the members to return.
+            wait(releases, timeout=0.5)
+        for holding, release in zip(released, releases, strict=True):
+            assert release.result(2 * LIMIT) in {None, "UnavailableError"}
+            self.model.end(holding)
+        for node in self.nodes:
+            wait_until(lambda node=node: [node.holder(self.keys[0])], "the node has reconnected")
 
     def bulk(self, size):
         """Many locks end at once, while their session waits for the first of them."""
@@ -375,7 +444,9 @@ class Round:
             assert listed == [(grant.key, grant.token) for grant in grants]
             view = View(self.node.watch_prefix(prefix))
             eventually("watched locks", lambda: len(view.read()), size)
-        assert session.release_all() == size
+        # If a slow member makes the client resend, the count is unknown. The locks still end.
+        allowed = {size, "UnavailableError"} if self.service else {size}
+        assert outcome(session.release_all) in allowed
         heir = heir.result(LIMIT)
         assert self.sessions[2].try_acquire(keys[0]) is None, "a lock has two holders"
         assert heir.held
@@ -388,23 +459,38 @@ class Round:
 
 
 @contextlib.contextmanager
+def outage_of_cluster(cluster):
+    for index in range(len(cluster)):
+        cluster.kill(index)
+    yield
+    cluster.restart_all()
+
+
+@contextlib.contextmanager
 def opener(engine: str, directory: Path):
-    """Yields a function that opens the nodes of one round."""
+    """Yields a function that opens the nodes of one round, and their service if they have one."""
     if engine == "memory":
-        yield lambda: [tenure.Node(**SETTINGS)]
-    elif engine == "durable":
-        yield lambda: [tenure.Node(data_dir=str(directory / "data"), **SETTINGS)]
-    elif engine == "cluster":
-        with Cluster(directory) as cluster:
-            yield lambda: [tenure.connect(cluster.addresses, **SETTINGS) for _ in range(2)]
-    else:
-        with etcd(directory) as url:
-            yield lambda: [tenure.Node(etcd=url, **SETTINGS) for _ in range(2)]
+        yield (lambda: [tenure.Node(**SETTINGS)]), None
+        return
+    if engine == "durable":
+        yield (lambda: [tenure.Node(data_dir=str(directory / "data"), **SETTINGS)]), None
+        return
+    with Cluster(directory) if engine == "cluster" else EtcdServer(directory) as servers:
+        if engine == "cluster":
+            setting = ("connect", ",".join(servers.addresses))
+            service = Service(setting, lambda: outage_of_cluster(servers), directory)
+        else:
+            servers.start()
+            service = Service(("etcd", servers.url), servers.outage, directory)
+        yield (lambda: [service.open_node() for _ in range(2)]), service
 
 
-def run(engine: str, seed: int, directory: Path, rounds: int, steps: int, bulk_sizes) -> None:
+def run(
+    engine: str, seed: int, directory: Path, rounds: int, steps: int, bulk_sizes, slow_rounds: int
+) -> None:
+    """The last ``slow_rounds`` rounds also have one of each step that takes seconds."""
     rng, has_ledger = random.Random(seed), engine != "etcd"
-    with opener(engine, directory) as open_nodes:
+    with opener(engine, directory) as (open_nodes, service):
         for number in range(rounds):
             with contextlib.ExitStack() as stack:
                 nodes = [stack.enter_context(node) for node in open_nodes()]
@@ -412,8 +498,8 @@ def run(engine: str, seed: int, directory: Path, rounds: int, steps: int, bulk_s
                     node.wait_ready(timeout=LIMIT)
                 sizes = bulk_sizes[number::rounds]
                 # The name keeps the round's grants alive until the nodes are closed.
-                current = Round(rng, f"r{number}", nodes, has_ledger, sizes)
-                current.run(steps)
+                current = Round(rng, f"r{number}", nodes, service, has_ledger, sizes)
+                current.run(steps, has_slow_steps=number >= rounds - slow_rounds)
 
 
 if __name__ == "__main__":
@@ -422,4 +508,4 @@ if __name__ == "__main__":
         sys.exit(f"the first argument must be one of {', '.join(ENGINES)}")
     # etcd takes a round trip for each lock.
     sizes = BULK_SIZES[:3] if chosen == "etcd" else BULK_SIZES
-    sys.exit(sweep(lambda seed, path: run(chosen, seed, path, 10, 150, sizes), __doc__, chosen))
+    sys.exit(sweep(lambda seed, path: run(chosen, seed, path, 10, 150, sizes, 10), __doc__, chosen))

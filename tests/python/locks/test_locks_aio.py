@@ -9,6 +9,7 @@ import pytest
 
 import tenure
 import tenure.aio
+from tenure.aio import _threads
 from waiting import LIMIT, wait_until, wait_until_async
 
 
@@ -131,6 +132,72 @@ async def test_cancelled_release_still_releases(node):
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         await wait_until_async(lambda: node._sync.holder("k") is None)
+
+
+@pytest.fixture
+def slow_thread(monkeypatch):
+    """Returns a function that cancels a call while its worker thread is held up.
+
+    That function returns another, which lets the thread go on and waits for its end.
+    """
+
+    async def cancel(call):
+        pool, started, proceed, jobs = _threads._pool, threading.Event(), threading.Event(), []
+        submit = pool.submit
+
+        def submit_slowly(job):
+            monkeypatch.undo()
+            jobs.append(submit(lambda: (started.set(), proceed.wait(LIMIT), job())[-1]))
+            return jobs[0]
+
+        monkeypatch.setattr(pool, "submit", submit_slowly)
+        task = asyncio.ensure_future(call)
+        await wait_until_async(started.is_set)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        return lambda: (proceed.set(), jobs[0].exception(LIMIT))
+
+    return cancel
+
+
+@pytest.mark.parametrize("node", ["durable"], indirect=True)
+@pytest.mark.parametrize("command", ["force_release", "revoke"])
+async def test_cancelled_command_spares_a_later_grant(node, slow_thread, command):
+    options = {"force_after": 0} if command == "revoke" else {}
+    finish = await slow_thread(getattr(node, command)("k", **options))
+    grant = await node.acquire("k")
+    finish()
+    assert (await node.holder("k")).token == grant.token
+    await grant.release()
+
+
+@pytest.mark.parametrize("node", ["durable"], indirect=True)
+async def test_writes_keep_the_order_of_their_calls(node):
+    grant = await node.acquire("k", renew="manual", ttl=LIMIT)
+    for _ in range(30):
+        await asyncio.gather(*(grant.annotate(str(n)) for n in range(8)))
+        assert (await node.holder("k")).metadata == b"7"
+        cancelled = asyncio.ensure_future(grant.annotate("old"))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await grant.annotate("new")
+        assert (await node.holder("k")).metadata == b"new"
+    await grant.release()
+
+
+async def test_writes_that_wait_through_an_outage_fail_together():
+    calls, proceed = [], threading.Event()
+
+    def write():
+        calls.append(proceed.wait(LIMIT))
+        raise tenure.UnavailableError("no quorum")
+
+    writes = [asyncio.ensure_future(_threads.write_in_thread("t", write)) for _ in range(100)]
+    await asyncio.sleep(0)
+    proceed.set()
+    errors = await asyncio.gather(*writes, return_exceptions=True)
+    assert {type(error) for error in errors} == {tenure.UnavailableError}
+    assert len(calls) <= 2
 
 
 async def test_cancelled_reentrant_release_releases_only_once(node):

@@ -382,3 +382,15 @@ async def test_only_the_leader_recognizes_itself_among_nodes_of_one_name(service
                 assert (await anext(own)).is_self
                 with first.election("y").observe() as other:
                     assert not next(other).is_self
+
+
+@pytest.mark.suite("integration")
+def test_holder_names_its_process(service):
+    def connect():
+        return tenure.connect(service.address, request_timeout=LIMIT)
+
+    with connect() as node, connect() as observer, node.lock("orders/7"):
+        (listed,) = observer.locks("orders/")
+        holders = [observer.holder("orders/7"), *observer.contenders("orders/7").holders]
+        for holder in [*holders, *listed.holders]:
+            assert holder.process.endswith(f" pid {os.getpid()}")

@@ -239,6 +239,7 @@ fn standalone_node(disk: &CrashDisk, clock: &VirtualClock) -> Node {
         node: node.clone(),
         member: None,
         previous_last_token: 0,
+        is_temporary: false,
         params: Default::default(),
         timing: Default::default(),
         timeout: TIMEOUT,

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use crate::base::sync::lock;
-use crate::base::{Rng, SeededRng, SystemClock};
+use crate::base::{Rng, SeededRng, SystemClock, watch};
 use crate::gossip::OwnListing;
 use crate::gossip::{
     DetectorOptions, Directory, KeyRing, ListedHost, PeerChange, PeerState, sample_messages,

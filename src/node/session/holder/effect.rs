@@ -51,6 +51,8 @@ pub(in crate::node::session) struct Submission {
     pub(in crate::node::session) needs_seq: bool,
     /// Whether `Holder::receipt` must be called once the ledger has answered the request.
     pub(in crate::node::session) needs_receipt: bool,
+    /// Whether the request is the trim of a delayed release.
+    pub(in crate::node::session) is_trim: bool,
 }
 
 /// The result of a [`Submission`].
@@ -66,7 +68,7 @@ pub(in crate::node::session) struct Response {
 /// The reason for a query. It travels with the query, so that the holder need not remember it.
 pub(in crate::node::session) enum Read {
     /// These waits were overdue before the read began. It must be linearizable.
-    Lock { queue: QueueId, waits: Vec<AcquireId> },
+    Lock { queue: QueueId, waits: Vec<AcquireId>, sent_ns: u64 },
     /// The release of these grants was acknowledged, but may not have been committed.
     Releases(Vec<GrantId>),
     /// The grants of this ledger session may include orphans.

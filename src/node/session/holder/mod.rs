@@ -262,7 +262,7 @@ impl<C> Holder<C> {
             }
             Purpose::HandOver { request } => self.on_hand_over(step, id, row, request, &result),
             Purpose::Cleanup => self.on_cleanup(step, id, row, result),
-            Purpose::Overwrite { retries } => {
+            Purpose::Overwrite { retries, .. } => {
                 self.on_overwrite(step, id, row, retries, seq, result)
             }
             Purpose::Void { .. } => self.on_void(step, id, row, result),
@@ -277,8 +277,11 @@ impl<C> Holder<C> {
     /// Handles the result of an [`Effect::Query`].
     pub(super) fn read(&mut self, step: &mut Step<C>, read: Read, result: Result<QueryResult>) {
         match (read, result) {
-            (Read::Lock { queue, waits }, Ok(QueryResult::Lock(Some(lock)))) => {
-                self.time_out_if_busy(step, &queue, &waits, &lock);
+            (Read::Lock { queue, waits, sent_ns }, Ok(QueryResult::Lock(lock))) => {
+                if let Some(lock) = lock {
+                    self.time_out_if_busy(step, &queue, &waits, &lock);
+                }
+                self.end_read(step, &queue, sent_ns);
             }
             (Read::Releases(grants), result) => self.on_release_statuses(step, grants, result),
             (Read::Audit(session), Ok(QueryResult::Held(grants))) if session == self.id() => {

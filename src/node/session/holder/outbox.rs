@@ -70,6 +70,7 @@ pub(super) enum Purpose {
     /// Gets a new sequence number up to `retries` more times if other requests overtake it.
     Overwrite {
         retries: u32,
+        is_trim: bool,
     },
     /// Uses up the sequence number of an overwrite that has failed.
     Void {
@@ -119,6 +120,7 @@ impl<C> Row<C> {
                 _ => false,
             },
             needs_receipt: self.lane == Lane::Campaign && matches!(self.purpose, Purpose::Slot(_)),
+            is_trim: matches!(self.purpose, Purpose::Overwrite { is_trim: true, .. }),
         }));
     }
 }

@@ -11,10 +11,9 @@
 
 use super::outbox::{Lane, Purpose, Row, RowId};
 use super::{Holder, Step, is_retried_after};
-use crate::base::clock::NS_PER_MS;
+use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::{Result, SessionId, Token};
-use crate::ledger::{ComponentOp, IssuedLeaseOp, Op, Outcome, Rejection, RenewalMode, Request};
-use crate::node::session::grants::LeaseStart;
+use crate::ledger::{ComponentOp, IssuedLeaseOp, Op, Outcome, Rejection, Request};
 
 /// How often an overwrite gets a new number because the requests of other threads have overtaken
 /// it, and pushed its number out of the ledger's window.
@@ -51,21 +50,18 @@ impl<C> Holder<C> {
         op: Op,
         caller: C,
     ) {
-        if session.0 == 0 || session != self.id() {
+        // A closed session keeps its ID, but must not prolong what it has left to expire.
+        if self.open().is_none() || session != self.id() {
             return self.answer(step, Some(caller), Ok(Outcome::Rejected(Rejection::NoSession)));
         }
-        let id = RowId(self.next_id());
-        self.push_overwrite(step, id, op, Some(caller));
+        if self.renews_delayed(&op) {
+            return self.answer(step, Some(caller), Ok(Outcome::NotHolder { current: Token(0) }));
+        }
+        self.push_overwrite(step, op, Some(caller));
     }
 
-    pub(super) fn push_overwrite(
-        &mut self,
-        step: &mut Step<C>,
-        id: RowId,
-        op: Op,
-        caller: Option<C>,
-    ) {
-        let target = Target::of(&op);
+    pub(super) fn push_overwrite(&mut self, step: &mut Step<C>, op: Op, caller: Option<C>) {
+        let (id, target) = (RowId(self.next_id()), Target::of(&op));
         if let Op::Renew { token, ttl_ms, .. } = op
             && !self.settings.has_per_grant_deadlines
         {
@@ -76,7 +72,8 @@ impl<C> Holder<C> {
         let retries = if is_repeatable { OVERTAKEN_RETRIES } else { 0 };
         let lane = Lane::Overwrite(target);
         self.outbox.retry(step, lane, |_| true);
-        let row = Row::new(request.op, lane, Purpose::Overwrite { retries });
+        let is_trim = self.renews_delayed(&request.op);
+        let row = Row::new(request.op, lane, Purpose::Overwrite { retries, is_trim });
         self.outbox.push(step, id, Row { caller, ..row });
     }
 
@@ -91,25 +88,26 @@ impl<C> Holder<C> {
     ) {
         match (&result, &row.op) {
             (Ok(Outcome::Rejected(Rejection::OutcomeEvicted)), _) if retries > 0 => {
-                let purpose = Purpose::Overwrite { retries: retries - 1 };
+                let is_trim = matches!(row.purpose, Purpose::Overwrite { is_trim: true, .. });
+                let purpose = Purpose::Overwrite { retries: retries - 1, is_trim };
                 return self.outbox.push(step, id, Row { purpose, ..row });
             }
             (Ok(Outcome::Renewed { remaining_ms, .. }), Op::Renew { token, ttl_ms, .. }) => {
                 // A lock service's adapter decides how long the holder may count on a renewal.
                 let has_own_ttl = self.settings.has_per_grant_deadlines;
                 let ttl_ms = if has_own_ttl { *remaining_ms } else { u64::from(*ttl_ms) };
-                // A later renewal that is waiting in the lane may ask for less.
+                // A later renewal that is waiting in the lane may ask for less. Its TTL counts from
+                // now at the earliest, and an earlier start would take back time that was promised.
                 let later = self.outbox.unsent(row.lane).filter_map(|(_, row)| match row.op {
-                    Op::Renew { ttl_ms, .. } => Some(u64::from(ttl_ms)),
+                    Op::Renew { ttl_ms, .. } => Some(u64::from(ttl_ms) * NS_PER_MS),
                     _ => None,
                 });
-                let ttl_ns = later.fold(ttl_ms, u64::min).saturating_mul(NS_PER_MS);
-                if let Some(key) = self.take_back(id, *token) {
-                    let start = LeaseStart::Own(row.since);
-                    step.grants.add(key, *token, ttl_ns, start, RenewalMode::Manual);
-                }
+                let ttl_ns = ttl_ms.saturating_mul(NS_PER_MS);
+                let left_ns = holder_ttl(ttl_ns).saturating_sub(row.since.elapsed_ns(step.now));
+                let shorter = later.min().filter(|later_ns| holder_ttl(*later_ns) < left_ns);
+                let (ttl_ns, start) = shorter.map_or((ttl_ns, row.since), |ns| (ns, step.now));
                 step.grants.confirm(*token, row.since);
-                step.grants.grant_renewed(*token, ttl_ns, row.since);
+                step.grants.grant_renewed(*token, ttl_ns, start);
             }
             (Err(error), op) => {
                 let is_retried = is_retried_after(error, self.settings.outcome_may_be_unknown);

@@ -14,7 +14,7 @@
 //! From its deadline on, a wait therefore reads the lock. Without any response, it fails with
 //! [`Status::Unavailable`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::claims::Claim;
@@ -27,7 +27,7 @@ use crate::node::convert::{granted_token, lock_spec, renewal_mode};
 use crate::node::options::{LockOptions, Renew};
 use crate::node::session::timeout_error::timeout_error_for;
 
-/// Minimum delay between two reads of the lock for one wait.
+/// How long a read of a lock may go unanswered before the next one is sent.
 const READ_INTERVAL_NS: u64 = 100 * NS_PER_MS;
 /// Minimum time after the deadline in which a response is still expected. On a fast network, a time
 /// derived from the latency alone would not cover thread scheduling delays.
@@ -136,6 +136,11 @@ pub(super) struct Queue {
     last_error: Option<Error>,
     /// When a slot was last granted, in BOOTTIME ns. A queue that moves is not in an outage.
     granted_ns: u64,
+    /// The waits that need the next read of the lock. They share it, because a read for each
+    /// deadline would soon be more than a member answers.
+    overdue: Vec<AcquireId>,
+    /// When the latest read was sent, in BOOTTIME ns, until it is answered.
+    read_ns: Option<u64>,
 }
 
 /// The purpose of a lock request.
@@ -452,8 +457,8 @@ impl<C> Holder<C> {
 
     /// Reads the locks of the waits that are overdue, and fails those that have had no response.
     pub(super) fn advance_due_waits(&mut self, step: &mut Step<C>, is_link_down: bool) {
-        let now_ns = step.now.boottime_ns;
-        let mut overdue = BTreeMap::<QueueId, Vec<AcquireId>>::new();
+        let (now_ns, response_wait_ns) = (step.now.boottime_ns, nanos(self.response_wait()));
+        let mut overdue = BTreeSet::new();
         while let Some(&(_, id)) = self.timers.first().filter(|(due_ns, _)| *due_ns <= now_ns) {
             self.set_timer(id, u64::MAX);
             let Some(wait) = self.waits.get(&id) else { continue };
@@ -467,7 +472,7 @@ impl<C> Holder<C> {
                 Some(claim) => claim.sent.boottime_ns,
                 None => queue.map_or(0, |queue| queue.granted_ns),
             };
-            let give_up_ns = |at: u64| at.max(progress_ns) + nanos(self.response_wait());
+            let give_up_ns = |at: u64| at.max(progress_ns) + response_wait_ns;
             let Some(deadline_ns) =
                 deadline_ns.filter(|at| !is_link_down && now_ns < give_up_ns(*at))
             else {
@@ -477,19 +482,44 @@ impl<C> Holder<C> {
                     .extend(ended.map(|(caller, keys)| Effect::Unreachable(caller, keys, error)));
                 continue;
             };
-            if wait.claim.is_none() && self.open().is_some() {
-                overdue.entry(wait.queue.clone()).or_default().push(id);
+            if wait.claim.is_none()
+                && self.open().is_some()
+                && let Some(queue) = self.queues.get_mut(&wait.queue)
+            {
+                queue.overdue.push(id);
+                overdue.insert(wait.queue.clone());
             }
             // The earlier reads may be unanswered, so the interval doubles.
             let next_read_ns = now_ns + READ_INTERVAL_NS.max(now_ns.saturating_sub(deadline_ns));
             self.set_timer(id, next_read_ns.min(give_up_ns(deadline_ns)));
         }
-        for (queue, waits) in overdue {
-            let Some(first) = self.waits.get(&waits[0]) else { continue };
-            for key in &first.request.keys {
-                let read = Read::Lock { queue: queue.clone(), waits: waits.clone() };
-                step.effects.push(Effect::Query(Query::Lock(key.clone()), read));
-            }
+        overdue.iter().for_each(|queue| self.read_lock(step, queue));
+    }
+
+    /// Reads the lock of a queue for its overdue waits, unless a recent read is unanswered.
+    fn read_lock(&mut self, step: &mut Step<C>, id: &QueueId) {
+        let (Some(queue), sent_ns) = (self.queues.get_mut(id), step.now.boottime_ns) else {
+            return;
+        };
+        let Some(head) = queue.waits.first().and_then(|head| self.waits.get(head)) else { return };
+        if queue.overdue.is_empty()
+            || queue.read_ns.is_some_and(|at| sent_ns < at + READ_INTERVAL_NS)
+        {
+            return;
+        }
+        queue.read_ns = Some(sent_ns);
+        let waits = std::mem::take(&mut queue.overdue);
+        for key in &head.request.keys {
+            let read = Read::Lock { queue: id.clone(), waits: waits.clone(), sent_ns };
+            step.effects.push(Effect::Query(Query::Lock(key.clone()), read));
+        }
+    }
+
+    /// Starts the next read of a queue, if the read that was sent at `sent_ns` was its latest.
+    pub(super) fn end_read(&mut self, step: &mut Step<C>, id: &QueueId, sent_ns: u64) {
+        let queue = self.queues.get_mut(id);
+        if queue.and_then(|queue| queue.read_ns.take_if(|at| *at == sent_ns)).is_some() {
+            self.read_lock(step, id);
         }
     }
 

@@ -21,7 +21,8 @@ enum Call {
     Annotation(Held, Vec<u8>),
     /// A delayed release, with its time in ms.
     Delay(Held, u64),
-    Renewal(Held),
+    /// A renewal of a grant whose release is delayed.
+    LateRenewal,
     Request,
 }
 
@@ -83,8 +84,7 @@ impl Promises {
     }
 
     pub(super) fn begin_renewal(&mut self, grant: &Held) -> CallId {
-        self.delayed.retain(|(other, ..)| other.token != grant.token);
-        self.begin(grant.process, Call::Renewal(grant.clone()))
+        self.begin(grant.process, Call::LateRenewal)
     }
 
     pub(super) fn begin_request(&mut self, process: ProcessId) -> CallId {
@@ -142,12 +142,10 @@ impl Promises {
             (Call::Delay(grant, due_ms), Ok(Outcome::Renewed { .. })) => {
                 self.delayed.push((grant, state.session(), due_ms));
             }
-            (Call::Renewal(grant), Ok(Outcome::Renewed { .. })) => {
-                if self.held.iter().all(|other| other.token != grant.token) {
-                    self.held.push(grant);
-                }
+            (Call::LateRenewal, Ok(Outcome::Renewed { .. })) => {
+                panic!("a grant that was given up is not renewed");
             }
-            (Call::Annotation(..) | Call::Delay(..) | Call::Renewal(_) | Call::Request, _) => {}
+            (Call::Annotation(..) | Call::Delay(..) | Call::LateRenewal | Call::Request, _) => {}
         }
         self.results.insert(id, result);
     }

@@ -132,8 +132,8 @@ impl Run {
                 }
             }
             230..240 if !self.world.promises.delayed.is_empty() => {
-                let (grant, ..) = self.world.promises.delayed[0].clone();
-                if !self.world.processes[grant.process].is_gone {
+                let (grant, _, due_ms) = self.world.promises.delayed[0].clone();
+                if !self.world.processes[grant.process].is_gone && self.world.now_ms < due_ms {
                     self.world.renew(grant, 2_500);
                 }
             }

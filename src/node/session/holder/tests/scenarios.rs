@@ -6,7 +6,7 @@ use super::promises::CallId;
 use super::world::{Fate, World};
 use super::{key, request};
 use crate::base::Status;
-use crate::ledger::{LockMode, Params};
+use crate::ledger::{LockMode, Op, Params};
 use crate::node::options::{LockOptions, Renew};
 
 /// Returns a world in which the processes 0 and 1 have open sessions.
@@ -53,6 +53,21 @@ fn wait_without_any_response_is_unavailable_rather_than_timed_out() {
     assert_eq!(status(&world, call), Some(Status::Unavailable));
     world.run_for(500, 100);
     assert_eq!(world.tokens(&key("a")), []);
+}
+
+#[test]
+fn overdue_waits_share_their_reads_of_the_lock() {
+    let (mut world, options) = (two_processes(), LockOptions::default());
+    for process in [1, 0] {
+        world.acquire(process, request(&key("a"), &options, None));
+    }
+    let wait = |ms| world.acquire(0, request(&key("a"), &options, Some(ms))).0;
+    let calls: Vec<CallId> = (10..60).map(wait).collect();
+    world.deliver_all();
+    (0..60).for_each(|_| world.advance(1));
+    assert_eq!(world.network.len(), 1);
+    world.deliver_all();
+    assert!(calls.iter().all(|call| status(&world, *call) == Some(Status::Timeout)));
 }
 
 #[test]
@@ -170,20 +185,47 @@ fn delayed_release_happens_on_time_whatever_becomes_of_its_first_request() {
 }
 
 #[test]
-fn renewal_takes_a_delayed_release_back_only_if_it_succeeds() {
-    for (fate, is_taken_back) in [(Fate::Arrives, true), (Fate::LosesItsResponse, false)] {
+fn slow_renewal_does_not_end_a_grant_while_a_shorter_one_waits() {
+    let mut world = manual_grant();
+    let (token, session) = (world.promises.held[0].token, world.processes[0].session());
+    for (ttl_ms, delay_ms) in [(500, 0), (20_000, 450), (400, 0)] {
+        let (call, op) =
+            (world.promises.begin_request(0), Op::Renew { key: key("a"), token, ttl_ms });
+        world.step(0, |holder, step| holder.overwrite(step, session, op, call));
+        if ttl_ms == 500 {
+            world.deliver_all();
+        }
+        world.advance(delay_ms);
+    }
+    while !world.network.is_empty() {
+        world.deliver(0, Fate::Arrives);
+        assert!(world.processes[0].grants.remaining_ns(token, world.now()) > Some(0));
+    }
+}
+
+#[test]
+fn renewal_does_not_change_a_delayed_release() {
+    for ttl_ms in [100, 60_000] {
         let mut world = manual_grant();
         let grant = world.promises.held[0].clone();
         world.release_after(0, 2_000);
+        world.renew(grant, ttl_ms);
         world.deliver_all();
-        world.renew(grant.clone(), 60_000);
-        world.deliver(0, fate);
         world.run_for(500, 10);
-        assert_eq!(remaining_ms(&world).unwrap() > 1_600, is_taken_back);
-        world.run_for(2_000, 10);
-        let is_held = world.processes[0].grants.remaining_ns(grant.token, world.now()).is_some();
-        assert_eq!((is_held, remaining_ms(&world).is_some()), (is_taken_back, is_taken_back));
+        assert_eq!(remaining_ms(&world), Some(1_600));
     }
+}
+
+#[test]
+fn renewal_that_races_a_close_does_not_prolong_a_delayed_release() {
+    let mut world = manual_grant();
+    let grant = world.promises.held[0].clone();
+    world.release_after(0, 2_000);
+    let call = world.promises.begin_request(0);
+    world.step(0, |holder, step| holder.close(step, call));
+    world.renew(grant, 60_000);
+    world.deliver_all();
+    assert_eq!(remaining_ms(&world), Some(2_100));
 }
 
 #[test]

@@ -161,7 +161,7 @@ impl World {
     fn perform(&mut self, id: ProcessId, effect: Effect<CallId>) {
         match effect {
             Effect::Open(takeover) => self.open(id, takeover),
-            Effect::Submit(Submission { row, mut request, needs_seq, needs_receipt }) => {
+            Effect::Submit(Submission { row, mut request, needs_seq, needs_receipt, .. }) => {
                 if needs_seq {
                     request.seq = self.next_seq(id);
                 }
@@ -245,7 +245,7 @@ impl World {
         });
     }
 
-    /// Renews a grant, which takes it back if its release is delayed.
+    /// Tries to renew a grant whose release is delayed.
     pub(super) fn renew(&mut self, grant: Held, ttl_ms: u32) {
         let (call, session) =
             (self.promises.begin_renewal(&grant), self.processes[grant.process].session());
