@@ -11,6 +11,7 @@
 //! The format is positional, so a type cannot gain a field. Types that must are [`super::tagged`].
 #![expect(clippy::disallowed_methods, reason = "wraps bincode")]
 
+use bincode::de::Decoder;
 use bincode::enc::write::SizeWriter;
 use bincode::error::DecodeError;
 pub use bincode::{Decode, Encode};
@@ -382,6 +383,23 @@ pub fn decode_logged<T: Decode<()>>(
         read => read.map(Some),
     }
 }
+
+/// A field that a release has appended to a message. It is false in the messages of earlier ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode)]
+pub struct AppendedFlag(pub bool);
+
+impl<Context> Decode<Context> for AppendedFlag {
+    fn decode<D: Decoder<Context = Context>>(
+        decoder: &mut D,
+    ) -> std::result::Result<AppendedFlag, DecodeError> {
+        match bool::decode(decoder) {
+            Err(DecodeError::UnexpectedEnd { .. }) => Ok(AppendedFlag(false)),
+            flag => flag.map(AppendedFlag),
+        }
+    }
+}
+
+bincode::impl_borrow_decode!(AppendedFlag);
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

@@ -6,12 +6,14 @@
 //! setting, and leaves the previous value in place.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::error::{Error, Result};
 use super::ids::NodeId;
 use super::settings_file;
 use super::status::Status;
 use super::text::excerpt;
+use super::user_file::absolute_path;
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +42,12 @@ pub struct Setting {
     pub description: &'static str,
 }
 
+impl Setting {
+    fn is_path(&self) -> bool {
+        matches!(self.value_type, SettingType::Text("path"))
+    }
+}
+
 pub(crate) const BOOL: SettingType = SettingType::Choice(&["false", "true"]);
 
 /// Every setting, sorted by name.
@@ -49,7 +57,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains this member's ACL for clients. It applies only while the \
-                      cluster has no ACL of its own (`tenure acl set`).",
+                      cluster has no ACL of its own (`tenure acl set`). A member without it uses \
+                      the file that the cluster has recorded.",
     },
     Setting {
         name: "advertise",
@@ -221,9 +230,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "0",
         description: "For disaster recovery: the last known fencing token of a cluster that has \
                       lost all its data directories. The newly bootstrapped cluster issues tokens \
-                      from this value plus 4294967296 (2^32), so that fenced resources accept the \
-                      new tokens. 0 means there was no previous cluster. Must be the same on all \
-                      initial members.",
+                      from this value plus 4294967296 (2^32), or from the Unix time in \
+                      microseconds if that is higher. Must be the same on all initial members.",
     },
     Setting {
         name: "gate.drain_budget_ms",
@@ -240,7 +248,7 @@ pub const SETTINGS: &[Setting] = &[
                       that sends leases to gates). A larger increase is rejected with an \
                       error. Keep this setting above 549755813888 (2^39), because `tenure \
                       recover` can raise epochs by that much. The limit does not apply to epochs \
-                      from 2^50 to 2^53, which a cluster issues after `tenure snapshot restore`.",
+                      from 2^50 to 2^53, which a cluster derives from the clock.",
     },
     Setting {
         name: "gate.mode",
@@ -514,7 +522,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Number(1, 60_000),
         default: "100",
         description: "Interval between acquisition attempts, with 25% jitter, for an external lock \
-                      service that cannot block until a lock is free.",
+                      service that cannot block until a lock is free. A failed release is repeated \
+                      at this interval too.",
     },
     Setting {
         name: "service_unfenced_gates",
@@ -604,6 +613,7 @@ pub const SETTINGS: &[Setting] = &[
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
     values: BTreeMap<&'static str, String>,
+    is_temporary: bool,
 }
 
 impl Config {
@@ -639,6 +649,19 @@ impl Config {
         Ok(self.values.get(setting.name).map_or(setting.default, String::as_str))
     }
 
+    /// Declares that the data directory is deleted when the process exits, as `tenure node --dev`
+    /// does. Fencing tokens then start at 1, as on an in-memory node. This is no setting, because a
+    /// file that was copied from a trial would make a real cluster repeat its tokens.
+    #[doc(hidden)]
+    pub fn set_temporary(&mut self) {
+        self.is_temporary = true;
+    }
+
+    #[cfg(feature = "cluster")]
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_temporary
+    }
+
     /// Applies the text of a settings file. On error, no setting is changed.
     ///
     /// # Errors
@@ -648,6 +671,30 @@ impl Config {
         settings_file::parse(text, &[], &mut |name, value| next.set(name, value).map(|_| ()))?;
         *self = next;
         Ok(())
+    }
+
+    /// Returns a copy in which every path is absolute. Whatever keeps settings must keep such a
+    /// copy, because the host may change its working directory before a file is read again.
+    ///
+    /// # Errors
+    /// If a path is relative: [`Status::Io`] if the working directory has been removed, and
+    /// [`Status::InvalidArgument`] if that directory's path is not UTF-8.
+    pub fn with_absolute_paths(&self) -> Result<Config> {
+        let mut config = self.clone();
+        for (&name, value) in &mut config.values {
+            // Several processes must agree on `exit_dir`, so a relative one is rejected instead.
+            if !find(name)?.is_path() || value.is_empty() || name == "exit_dir" {
+                continue;
+            }
+            let path = absolute_path(Path::new(value)).map_err(|error| {
+                let message = format!("{name}: {}; use an absolute path", error.message());
+                Error::new(error.status(), message).with_errno(error.os_errno())
+            })?;
+            *value = path.into_os_string().into_string().map_err(|_| {
+                Error::invalid(name, "is relative to a working directory whose path is not UTF-8")
+            })?;
+        }
+        Ok(config)
     }
 
     /// Returns a copy of a node's settings with one gate's `overrides` applied on top.
@@ -695,7 +742,7 @@ pub(crate) fn check(setting: &Setting, value: &str) -> Result<()> {
             Err(Error::invalid(setting.name, "must not contain a NUL byte"))
         }
         // A later error would print the path, which is probably a key or a secret.
-        SettingType::Text("path") if value.contains('\n') => {
+        SettingType::Text(_) if setting.is_path() && value.contains('\n') => {
             Err(Error::invalid(setting.name, "has several lines; pass a path, not the contents"))
         }
         // An empty string often comes from an unset variable in the host, and would silently
@@ -767,6 +814,31 @@ mod tests {
             assert_eq!(c.get(name).unwrap(), "", "{name}");
         }
         c.set("gate.watchdog_device", "").unwrap();
+    }
+
+    #[test]
+    fn every_path_and_nothing_else_becomes_absolute() {
+        let here = std::env::current_dir().unwrap();
+        for setting in SETTINGS.iter().filter(|s| matches!(s.value_type, SettingType::Text(_))) {
+            let name = setting.name;
+            let names_file = name.starts_with("tls_")
+                || ["_file", "_dir", "_path", "_device"].iter().any(|end| name.ends_with(end));
+            assert_eq!(setting.is_path(), names_file, "{name}");
+            for (given, absolute) in [
+                ("a", here.join("a")),
+                (".", here.clone()),
+                ("./../a/../b", here.parent().unwrap().join("a/../b")),
+                ("/a/./../b/", "/a/./../b/".into()),
+            ] {
+                let config = Config::new().set(name, given).unwrap().with_absolute_paths().unwrap();
+                let is_changed = names_file && name != "exit_dir";
+                let expected = if is_changed { absolute.to_str().unwrap() } else { given };
+                assert_eq!(config.get(name).unwrap(), expected, "{name}");
+            }
+        }
+        let mut cleared = Config::new();
+        cleared.set("gate.watchdog_device", "").unwrap();
+        assert_eq!(cleared.with_absolute_paths().unwrap(), cleared);
     }
 
     #[test]

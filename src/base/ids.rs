@@ -57,9 +57,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The range of tokens and epochs in a cluster that was restored from a snapshot. A restore derives
-/// the next token from the Unix time in microseconds, and this range corresponds to restores in the
-/// years 2005 to 2255.
+/// The range of the tokens and epochs that derive from the Unix time in microseconds, as they do
+/// after a bootstrap, an election or a restore. It corresponds to the years 2005 to 2255.
 pub const RESTORED_TOKENS: std::ops::Range<u64> = 1 << 50..1 << 53;
 
 /// A fencing token. Tokens strictly increase across all grants of a ledger, and are in the range

@@ -15,14 +15,24 @@ use serde_json::Value;
 use super::suggestions::did_you_mean;
 use super::{Error, Result, Status};
 
+/// Maximum size of a request's text, in bytes. Parsed JSON can be dozens of times as large. The
+/// largest operation fits, even if each of its characters is escaped with a backslash.
+const TEXT_MAX: usize = 4 << 20;
+
 /// The fields of a JSON object.
 pub type JsonObject = serde_json::Map<String, Value>;
 
 /// Parses a JSON object. `argument` names the text in error messages.
 ///
 /// # Errors
-/// [`Status::InvalidArgument`] if the text is not an object, or has a duplicate key at any depth.
+/// [`Status::InvalidArgument`] if the text is too long, is not an object, or has a duplicate key
+/// at any depth.
 pub fn parse_object(argument: &str, text: impl AsRef<[u8]>) -> Result<JsonObject> {
+    let length = text.as_ref().len();
+    if length > TEXT_MAX {
+        let cause = format_args!("{length} bytes of JSON exceeds the limit of {TEXT_MAX}");
+        return Err(Error::invalid(argument, cause));
+    }
     let invalid = |cause| Error::invalid(argument, format_args!("cannot parse JSON: {cause}"));
     serde_json::from_slice::<UniqueKeys>(text.as_ref()).map_err(invalid)?;
     serde_json::from_slice(text.as_ref()).map_err(invalid)

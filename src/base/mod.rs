@@ -59,8 +59,12 @@ pub use ledger_limit::LedgerLimit;
 pub use level::FeatureLevel;
 pub use rng::{Rng, SeededRng, SystemRng};
 pub use status::Status;
+#[cfg(all(feature = "cluster", test))]
+pub(crate) use testing::watch;
 #[cfg(test)]
 pub(crate) use testing::{captured_log, simulated_machine, simulated_thread};
 pub use time::{LedgerTime, LocalTime};
+#[cfg(all(feature = "cluster", not(test)))]
+pub(crate) use tokio::sync::watch;
 pub(crate) use tree::CollectTree;
 pub use wire_error::WireError;

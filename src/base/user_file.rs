@@ -6,7 +6,7 @@
 
 use std::fmt::Display;
 use std::io::{BufRead, Read};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use super::permissions::{self, Protection};
 use super::{Error, Result, Status};
@@ -121,6 +121,31 @@ impl UserFile {
 
     fn invalid(&self, cause: impl Display) -> Error {
         Error::new(Status::InvalidArgument, format!("cannot read {}: {cause}", self.name))
+    }
+}
+
+/// Returns a path that names the same file whatever the working directory becomes. Symbolic links
+/// are not resolved, because Kubernetes and other tools rotate a file by replacing a link to it.
+///
+/// # Errors
+/// [`Status::Io`] if the path is relative, and the working directory has been removed.
+pub fn absolute_path(path: &Path) -> Result<PathBuf> {
+    if path.is_absolute() {
+        return Ok(path.to_owned());
+    }
+    let mut directory = std::env::current_dir()
+        .map_err(|error| Error::io("cannot find the working directory", &error))?;
+    // The working directory's path has no links, so a leading `..` can be applied to it. The result
+    // then stays valid if that directory is removed.
+    let mut rest = path.components();
+    loop {
+        match rest.clone().next() {
+            Some(Component::CurDir) => {}
+            Some(Component::ParentDir) => _ = directory.pop(),
+            Some(_) => return Ok(directory.join(rest)),
+            None => return Ok(directory),
+        }
+        rest.next();
     }
 }
 

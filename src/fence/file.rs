@@ -179,6 +179,9 @@ impl EpochFence {
         let stored: Vec<(String, u64)> =
             codec::decode(EnvelopeKind::EpochFence, &bytes, FILE_MAX as usize)
                 .map_err(|e| Error::new(e.status(), format!("{path}: {}", e.message())))?;
+        // The last process may have died just after it renamed the file. Its epochs are admitted
+        // without another write, so they must not vanish in a power failure.
+        disk.sync_dir().map_err(|e| Error::io(format_args!("cannot sync {path}"), &e))?;
         let resources = stored
             .into_iter()
             .map(|(name, highest)| (name, FencedResource { highest, ..FencedResource::default() }))
@@ -295,10 +298,12 @@ impl EpochFence {
                 ),
             ));
         }
-        let mut next: BTreeMap<&str, u64> =
-            state.resources.iter().map(|(n, r)| (n.as_str(), r.highest)).collect_tree();
-        next.insert(resource, epoch);
-        let stored: Vec<(String, u64)> = next.into_iter().map(|(n, e)| (n.to_owned(), e)).collect();
+        let mut stored =
+            Vec::from_iter(state.resources.iter().map(|(name, r)| (name.as_str(), r.highest)));
+        match stored.binary_search_by_key(&resource, |(name, _)| name) {
+            Ok(index) => stored[index].1 = epoch,
+            Err(index) => stored.insert(index, (resource, epoch)),
+        }
         let bytes = codec::encode(EnvelopeKind::EpochFence, &stored)?;
         if let Err(e) = replace(self.0.disk.as_ref(), &self.0.name, &bytes) {
             let error = Error::io(format_args!("cannot write {}", self.path().display()), &e);

@@ -413,8 +413,8 @@ impl Publisher {
     /// Checks that `epoch` is in range and not below the highest seen. If `epoch` came from an
     /// external message (`is_external`), this method also limits the increase, so that one bogus
     /// epoch cannot fence out every legitimate holder. The limit does not apply to epochs in
-    /// [`RESTORED_TOKENS`], because epochs jump to that range when a cluster is restored from a
-    /// snapshot.
+    /// [`RESTORED_TOKENS`], because epochs jump to that range, and within it, whenever a cluster
+    /// derives its tokens from the clock.
     pub(super) fn check_epoch(&self, epoch: u64, is_external: bool) -> Result<()> {
         let seen = self.epoch_seen;
         if epoch == 0 || epoch >= EPOCH_END {

@@ -1,88 +1,92 @@
-//! Tokenizer for statements.
-
-use super::sqlstate::{SqlState, StatementError};
-
-/// Maximum statement length, in bytes.
-const STATEMENT_MAX: usize = 1 << 20;
+//! Tokenizer for statements. It produces one token at a time, so that wrong input costs only as
+//! much as precedes its first mistake.
 
 /// A lexical token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Lexeme {
+pub(super) enum Lexeme<'a> {
     /// A keyword, number or unquoted name. Names may contain `-`, `.`, `/` and `:`.
-    Word(String),
+    Word(&'a str),
     /// `'text'`, `"text"`, `$$text$$` or `x'68657861'`.
     Text(Vec<u8>),
     /// Any other character.
     Symbol(char),
+    /// A malformed string or comment, with the cause. The input ends after it.
+    Malformed(&'static str),
+    /// The end of the input.
+    End,
 }
 
-/// The end of a line, outside of strings and block comments.
-pub(super) const LINE_BREAK: Lexeme = Lexeme::Symbol('\n');
+/// A lexeme and its place in the input.
+#[derive(Clone, Debug)]
+pub(super) struct Token<'a> {
+    pub lexeme: Lexeme<'a>,
+    /// The byte offset.
+    pub at: usize,
+    /// If the token starts a line: the offset at which the previous token's line ends. Line breaks
+    /// in block comments do not count.
+    pub line_break: Option<usize>,
+}
 
-/// A token and its byte offset in the statement.
-pub(super) type SpannedLexeme = (usize, Lexeme);
-
-fn syntax_error(at: usize, text: &str) -> StatementError {
-    StatementError::new(SqlState::SyntaxError, format!("{text}, at byte {at}"))
+pub(super) struct Lexer<'a> {
+    text: &'a str,
+    /// The offset of the first byte that has not been read.
+    pub offset: usize,
 }
 
 fn is_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | ':')
 }
 
-/// Tokenizes a statement, skipping comments and whitespace.
-pub(super) fn tokenize(text: &str) -> Result<Vec<SpannedLexeme>, StatementError> {
-    if text.len() > STATEMENT_MAX {
-        return Err(StatementError::new(
-            SqlState::ProgramLimitExceeded,
-            format!("the statement is {} bytes long; the limit is {STATEMENT_MAX}", text.len()),
-        ));
+impl<'a> Lexer<'a> {
+    pub fn new(text: &'a str) -> Lexer<'a> {
+        Lexer { text, offset: 0 }
     }
-    let mut tokens = scan(text)?;
-    tokens.retain(|(_, lexeme)| *lexeme != LINE_BREAK);
-    Ok(tokens)
-}
 
-/// Like [`tokenize`], but for a text of any length, and keeps each [`LINE_BREAK`].
-pub(super) fn scan(text: &str) -> Result<Vec<SpannedLexeme>, StatementError> {
-    let (mut tokens, mut at) = (Vec::new(), 0);
-    while let Some(c) = text[at..].chars().next() {
-        let rest = &text[at..];
-        if matches!(c, '\n' | '\r') {
-            tokens.push((at, LINE_BREAK));
-            at += 1;
-        } else if c.is_whitespace() {
-            at += c.len_utf8();
-        } else if rest.starts_with("--") {
-            at += rest.find(['\n', '\r']).unwrap_or(rest.len());
-        } else if let Some(content) = rest.strip_prefix("/*") {
-            let end = content.find("*/").ok_or_else(|| syntax_error(at, "unterminated comment"))?;
-            at += end + 4;
-        } else if let Some(content) = rest.strip_prefix("$$") {
-            let end = content.find("$$").ok_or_else(|| syntax_error(at, "unterminated string"))?;
-            tokens.push((at, Lexeme::Text(content[..end].into())));
-            at += end + 4;
-        } else if c == '\'' || c == '"' {
-            let (content, length) =
-                quoted(rest, c).ok_or_else(|| syntax_error(at, "unterminated string"))?;
-            tokens.push((at, Lexeme::Text(content.into_bytes())));
-            at += length;
-        } else if let Some(digits) = rest.strip_prefix(['x', 'X']).filter(|r| r.starts_with('\'')) {
-            let bytes = quoted(digits, '\'').and_then(|(content, n)| Some((hex(&content)?, n)));
-            let (bytes, length) = bytes
-                .ok_or_else(|| syntax_error(at, "x'..' requires an even number of hex digits"))?;
-            tokens.push((at, Lexeme::Text(bytes)));
-            at += 1 + length;
-        } else if is_word(c) {
-            let length = rest.find(|c| !is_word(c)).unwrap_or(rest.len());
-            tokens.push((at, Lexeme::Word(rest[..length].to_owned())));
-            at += length;
-        } else {
-            tokens.push((at, Lexeme::Symbol(c)));
-            at += c.len_utf8();
+    /// Returns the next token, skipping comments and whitespace.
+    pub fn next_token(&mut self) -> Token<'a> {
+        let mut line_break = None;
+        loop {
+            let (at, rest) = (self.offset, &self.text[self.offset..]);
+            if let [b'\n' | b'\r', ..] = rest.as_bytes() {
+                line_break.get_or_insert(at);
+            }
+            let (lexeme, length) =
+                scan(rest).unwrap_or_else(|cause| (Some(Lexeme::Malformed(cause)), rest.len()));
+            self.offset += length;
+            if let Some(lexeme) = lexeme {
+                return Token { lexeme, at, line_break };
+            }
         }
     }
-    Ok(tokens)
+}
+
+/// Returns the first lexeme of `text`, or `None` for a comment or whitespace, and its length.
+fn scan(text: &str) -> Result<(Option<Lexeme<'_>>, usize), &'static str> {
+    const UNTERMINATED: &str = "unterminated string";
+    let Some(first) = text.chars().next() else { return Ok((Some(Lexeme::End), 0)) };
+    Ok(match text.as_bytes() {
+        [b'-', b'-', ..] => (None, text.find(['\n', '\r']).unwrap_or(text.len())),
+        [b'/', b'*', ..] => (None, text[2..].find("*/").ok_or("unterminated comment")? + 4),
+        [b'$', b'$', content @ ..] => {
+            let end = text[2..].find("$$").ok_or(UNTERMINATED)?;
+            (Some(Lexeme::Text(content[..end].into())), end + 4)
+        }
+        [b'\'' | b'"', ..] => {
+            let (content, length) = quoted(text, first).ok_or(UNTERMINATED)?;
+            (Some(Lexeme::Text(content.into_bytes())), length)
+        }
+        [b'x' | b'X', b'\'', ..] => {
+            let bytes = quoted(&text[1..], '\'').and_then(|(digits, n)| Some((hex(&digits)?, n)));
+            let (bytes, length) = bytes.ok_or("x'..' requires an even number of hex digits")?;
+            (Some(Lexeme::Text(bytes)), 1 + length)
+        }
+        _ if first.is_whitespace() => (None, first.len_utf8()),
+        _ if is_word(first) => {
+            let length = text.find(|c| !is_word(c)).unwrap_or(text.len());
+            (Some(Lexeme::Word(&text[..length])), length)
+        }
+        _ => (Some(Lexeme::Symbol(first)), first.len_utf8()),
+    })
 }
 
 /// Parses the quoted string at the start of `text`, where a doubled quote is an escaped quote.

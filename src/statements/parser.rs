@@ -1,9 +1,9 @@
 //! Hand-written parser for [`Statement`].
 
-use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::time::Duration;
 
-use super::lexer::{LINE_BREAK, Lexeme, SpannedLexeme, tokenize};
+use super::lexer::{Lexeme, Lexer, Token};
 use super::parameters::SessionParameter;
 use super::sqlstate::{SqlState, StatementError};
 use super::statement::{
@@ -44,19 +44,22 @@ const VERBS: &[&str] = &[
     "UNDRAIN",
 ];
 
+/// Maximum statement length, in bytes.
+const STATEMENT_MAX: usize = 1 << 20;
 /// Maximum `tenure.ddl_wait`, in seconds.
 const DEFINITION_WAIT_MAX_S: u64 = 3_600;
 
 type Parsed<T> = Result<T, StatementError>;
 
-pub(super) struct Parser {
-    lexemes: Vec<SpannedLexeme>,
-    next: usize,
-    /// Statement length, in bytes.
-    length: usize,
-    /// In a script: for the index of each lexeme that starts a line, the offset at which the
-    /// previous lexeme's line ends.
-    line_breaks: BTreeMap<usize, usize>,
+pub(super) struct Parser<'a> {
+    text: &'a str,
+    lexer: Lexer<'a>,
+    /// The first token that has not been consumed.
+    next: Token<'a>,
+    /// The offset at which the last consumed token ends.
+    consumed: usize,
+    /// In a script: the offset of the current statement.
+    start: Option<usize>,
 }
 
 /// Parses one statement, with an optional trailing semicolon.
@@ -66,134 +69,149 @@ pub(super) struct Parser {
 /// [`SqlState::UndefinedObject`], [`SqlState::InvalidParameterValue`] and
 /// [`SqlState::FeatureNotSupported`].
 pub(super) fn parse(text: &str) -> Parsed<Statement> {
-    let (lexemes, line_breaks) = (tokenize(text)?, BTreeMap::new());
-    let mut parser = Parser { lexemes, next: 0, length: text.len(), line_breaks };
+    check_length(text.len())?;
+    let mut parser = Parser::new(text);
     let statement = parser.statement()?;
-    while parser.eat_symbol(';') {}
-    match parser.peek() {
+    match parser.skip_semicolons() {
         None => Ok(statement),
-        Some(_) => Err(parser.surplus()),
+        Some(_) => Err(surplus(&parser.next)),
     }
 }
 
-impl Parser {
-    /// Creates a parser for the output of [`super::lexer::scan`].
-    pub(super) fn for_script(scanned: Vec<SpannedLexeme>, length: usize) -> Parser {
-        let (mut lexemes, mut line_breaks) = (Vec::new(), BTreeMap::new());
-        for (at, lexeme) in scanned {
-            if lexeme == LINE_BREAK {
-                line_breaks.entry(lexemes.len()).or_insert(at);
-            } else {
-                lexemes.push((at, lexeme));
-            }
+fn check_length(length: usize) -> Parsed<()> {
+    if length <= STATEMENT_MAX {
+        return Ok(());
+    }
+    let text =
+        format!("the statement is at least {length} bytes long; the limit is {STATEMENT_MAX}");
+    Err(StatementError::new(SqlState::ProgramLimitExceeded, text))
+}
+
+/// Returns the syntax error at `token`. `describe` gets the token's text, which is empty at the end
+/// of the input. A malformed token is itself the error.
+fn syntax_error(token: &Token<'_>, describe: impl FnOnce(&str) -> String) -> StatementError {
+    let text = match &token.lexeme {
+        Lexeme::Word(word) => describe(&excerpt(word)),
+        Lexeme::Text(text) => {
+            // This is more than an excerpt shows.
+            let head = &text[..text.len().min(1024)];
+            describe(&format!("'{}'", excerpt(&head.escape_ascii().to_string())))
         }
-        Parser { lexemes, next: 0, length, line_breaks }
+        Lexeme::Symbol(symbol) => describe(&symbol.to_string()),
+        Lexeme::Malformed(cause) => format!("{cause}, at byte {}", token.at),
+        Lexeme::End => describe(""),
+    };
+    StatementError::new(SqlState::SyntaxError, text)
+}
+
+/// Returns the error for a token after the end of a statement.
+fn surplus(token: &Token<'_>) -> StatementError {
+    syntax_error(token, |text| format!("unexpected {text:?} at byte {}", token.at))
+}
+
+fn unexpected(token: &Token<'_>, expected: &str) -> StatementError {
+    syntax_error(token, |text| match text {
+        "" => format!("expected {expected} at end of input, byte {}", token.at),
+        _ => format!("expected {expected} before {text:?}, at byte {}", token.at),
+    })
+}
+
+impl<'a> Parser<'a> {
+    pub(super) fn new(text: &'a str) -> Parser<'a> {
+        let mut lexer = Lexer::new(text);
+        Parser { text, next: lexer.next_token(), lexer, consumed: 0, start: None }
     }
 
     /// Returns the offset of the script's next statement, if there is one.
     pub(super) fn skip_semicolons(&mut self) -> Option<usize> {
+        self.start = None;
         while self.eat_symbol(';') {}
-        self.lexemes.get(self.next).map(|(at, _)| *at)
+        (!matches!(self.next.lexeme, Lexeme::End)).then_some(self.next.at)
     }
 
-    /// Parses the script's next statement, and returns it with the offset of its end.
-    pub(super) fn script_statement(&mut self) -> Parsed<(Statement, usize)> {
-        self.line_breaks.remove(&self.next);
-        let statement = self.statement()?;
-        let end = match (self.line_breaks.get(&self.next), self.lexemes.get(self.next)) {
-            (Some(at), _) | (None, Some((at, Lexeme::Symbol(';')))) => *at,
-            (None, None) => self.length,
-            (None, Some(_)) => return Err(self.surplus()),
+    /// Parses the script's next statement, and returns it with its text.
+    pub(super) fn script_statement(&mut self) -> Parsed<(Statement, &'a str)> {
+        let start = self.next.at;
+        (self.start, self.next.line_break) = (Some(start), None);
+        let statement = self.statement();
+        // If `advance` has cut the statement short, that is the cause of any other error.
+        check_length(self.consumed.saturating_sub(start))?;
+        let statement = statement?;
+        let end = match (self.next.line_break, &self.next.lexeme) {
+            (Some(at), _) => at,
+            (None, Lexeme::Symbol(';') | Lexeme::End) => self.next.at,
+            (None, _) => return Err(surplus(&self.next)),
         };
-        Ok((statement, end))
+        let text = self.text[start..end].trim_end();
+        check_length(text.len()).map(|()| (statement, text))
     }
 
-    /// Returns the error for a token after the end of a statement.
-    fn surplus(&self) -> StatementError {
-        let (at, token) = self.current();
-        StatementError::new(SqlState::SyntaxError, format!("unexpected {token:?} at byte {at}"))
-    }
-
-    fn peek(&self) -> Option<&Lexeme> {
-        self.lexemes.get(self.next).map(|(_, lexeme)| lexeme)
-    }
-
-    /// Returns the offset and text of the next token. The text is empty at the end of input.
-    fn current(&self) -> (usize, String) {
-        let Some((at, lexeme)) = self.lexemes.get(self.next) else {
-            return (self.length, String::new());
-        };
-        let text = match lexeme {
-            Lexeme::Word(word) => excerpt(word).into_owned(),
-            Lexeme::Text(text) => {
-                format!("'{}'", excerpt(&text.escape_ascii().to_string()))
+    /// Consumes a token. A script ends where one of its statements exceeds [`STATEMENT_MAX`].
+    fn advance(&mut self) {
+        let at = self.lexer.offset;
+        self.consumed = at;
+        self.next = match self.start {
+            Some(start) if at - start > STATEMENT_MAX => {
+                Token { lexeme: Lexeme::End, at, line_break: None }
             }
-            Lexeme::Symbol(symbol) => symbol.to_string(),
+            _ => self.lexer.next_token(),
         };
-        (*at, text)
-    }
-
-    fn unexpected(&self, expected: &str) -> StatementError {
-        let text = match self.current() {
-            (at, token) if token.is_empty() => {
-                format!("expected {expected} at end of input, byte {at}")
-            }
-            (at, token) => format!("expected {expected} before {token:?}, at byte {at}"),
-        };
-        StatementError::new(SqlState::SyntaxError, text)
     }
 
     /// Consumes the next token if it is this keyword, ignoring case.
     fn eat_keyword(&mut self, keyword: &str) -> bool {
         let matched =
-            matches!(self.peek(), Some(Lexeme::Word(w)) if w.eq_ignore_ascii_case(keyword));
-        self.next += usize::from(matched);
+            matches!(self.next.lexeme, Lexeme::Word(w) if w.eq_ignore_ascii_case(keyword));
+        if matched {
+            self.advance();
+        }
         matched
     }
 
     fn eat_symbol(&mut self, expected: char) -> bool {
-        let matched = matches!(self.peek(), Some(Lexeme::Symbol(symbol)) if *symbol == expected);
-        self.next += usize::from(matched);
+        let matched = matches!(self.next.lexeme, Lexeme::Symbol(symbol) if symbol == expected);
+        if matched {
+            self.advance();
+        }
         matched
     }
 
     fn expect_keyword(&mut self, keyword: &str) -> Parsed<()> {
-        if self.eat_keyword(keyword) { Ok(()) } else { Err(self.unexpected(keyword)) }
+        if self.eat_keyword(keyword) { Ok(()) } else { Err(unexpected(&self.next, keyword)) }
     }
 
     /// Consumes a word or a string literal, preserving case.
     fn bytes(&mut self, expected: &str) -> Parsed<Vec<u8>> {
-        let bytes = match self.peek() {
+        let bytes = match &self.next.lexeme {
             // If a line lacks its last name, the next line's statement must not supply it.
-            Some(Lexeme::Word(word))
-                if self.line_breaks.contains_key(&self.next)
+            Lexeme::Word(word)
+                if self.start.is_some()
+                    && self.next.line_break.is_some()
                     && VERBS.iter().any(|verb| word.eq_ignore_ascii_case(verb)) =>
             {
-                return Err(self.unexpected(expected));
+                return Err(unexpected(&self.next, expected));
             }
-            Some(Lexeme::Word(word)) => word.clone().into_bytes(),
-            Some(Lexeme::Text(text)) => text.clone(),
-            Some(Lexeme::Symbol(_)) | None => return Err(self.unexpected(expected)),
+            Lexeme::Word(word) => word.as_bytes().to_vec(),
+            Lexeme::Text(text) => text.clone(),
+            Lexeme::Symbol(_) | Lexeme::Malformed(_) | Lexeme::End => {
+                return Err(unexpected(&self.next, expected));
+            }
         };
-        self.next += 1;
+        self.advance();
         Ok(bytes)
     }
 
     fn name(&mut self, expected: &str) -> Parsed<String> {
-        let at = self.lexemes.get(self.next).map_or(self.length, |(at, _)| *at);
+        let at = self.next.at;
         String::from_utf8(self.bytes(expected)?).map_err(|_| {
             let text = format!("{expected} must be valid UTF-8, at byte {at}");
             StatementError::new(SqlState::SyntaxError, text)
         })
     }
 
-    fn number(&mut self, expected: &str) -> Parsed<u64> {
-        let start = self.next;
-        let number = self.name(expected)?.parse();
-        number.map_err(|_| {
-            self.next = start;
-            self.unexpected(expected)
-        })
+    fn number<T: FromStr>(&mut self, expected: &str) -> Parsed<T> {
+        let token = self.next.clone();
+        self.name(expected)?.parse().map_err(|_| unexpected(&token, expected))
     }
 
     /// Consumes an optional `DRY RUN`.
@@ -205,7 +223,7 @@ impl Parser {
     }
 
     fn statement(&mut self) -> Parsed<Statement> {
-        let start = self.next;
+        let first = self.next.clone();
         let verb = self.name("a statement")?.to_ascii_uppercase();
         Ok(match verb.as_str() {
             "SHOW" => self.show()?,
@@ -251,13 +269,13 @@ impl Parser {
             "RELEASE" if !self.eat_keyword("LOCK") => {
                 Statement::ReleaseSavepoint(self.savepoint()?)
             }
-            _ => Statement::Admin(self.admin_statement(&verb, start)?),
+            _ => Statement::Admin(self.admin_statement(&verb, &first)?),
         })
     }
 
-    /// Parses the rest of a statement whose first token, at index `start`, is `verb`. For
+    /// Parses the rest of a statement whose first token, `first`, is `verb`. For
     /// `RELEASE`, the caller has also consumed `LOCK`.
-    fn admin_statement(&mut self, verb: &str, start: usize) -> Parsed<AdminStatement> {
+    fn admin_statement(&mut self, verb: &str, first: &Token<'_>) -> Parsed<AdminStatement> {
         Ok(match verb {
             "DRAIN" => AdminStatement::DrainNode(self.node()?),
             "UNDRAIN" => AdminStatement::UndrainNode(self.node()?),
@@ -297,14 +315,13 @@ impl Parser {
                 return Err(StatementError::new(SqlState::FeatureNotSupported, text));
             }
             _ => {
-                self.next = start;
-                let (at, token) = self.current();
                 let hint = match did_you_mean(verb, VERBS.iter().copied()) {
                     none if none.is_empty() => "; see docs/reference/statements.md".to_owned(),
                     hint => hint,
                 };
-                let text = format!("unknown statement {token:?}, at byte {at}{hint}");
-                return Err(StatementError::new(SqlState::SyntaxError, text));
+                return Err(syntax_error(first, |text| {
+                    format!("unknown statement {text:?}, at byte {}{hint}", first.at)
+                }));
             }
         })
     }
@@ -373,17 +390,10 @@ impl Parser {
 
     fn show(&mut self) -> Parsed<Statement> {
         if self.eat_keyword("ROUTING") {
-            return Ok(Statement::ShowRouting(match self.peek() {
-                Some(Lexeme::Text(_)) => RoutingKey::Key(self.bytes("a key")?),
-                Some(Lexeme::Word(_) | Lexeme::Symbol(_)) | None => {
-                    let expected = "a quoted key or a shard number";
-                    let start = self.next;
-                    let shard = u32::try_from(self.number(expected)?);
-                    RoutingKey::Shard(shard.map_err(|_| {
-                        self.next = start;
-                        self.unexpected(expected)
-                    })?)
-                }
+            return Ok(Statement::ShowRouting(if matches!(self.next.lexeme, Lexeme::Text(_)) {
+                RoutingKey::Key(self.bytes("a key")?)
+            } else {
+                RoutingKey::Shard(self.number("a quoted key or a shard number")?)
             }));
         }
         if self.eat_keyword("SCHEMA") {
@@ -420,7 +430,7 @@ impl Parser {
             })?;
         }
         if self.eat_keyword("LIMIT") {
-            filter.limit = Some(self.number("a number of rows")? as usize);
+            filter.limit = Some(self.number("a number of rows")?);
         }
         Ok(filter)
     }
@@ -475,7 +485,7 @@ impl Parser {
                     let text = "the only supported isolation level is READ COMMITTED";
                     return Err(StatementError::new(SqlState::FeatureNotSupported, text));
                 } else {
-                    return Err(self.unexpected("READ COMMITTED"));
+                    return Err(unexpected(&self.next, "READ COMMITTED"));
                 }
             } else if self.eat_keyword("READ") {
                 read_only = Some(self.eat_keyword("ONLY"));
@@ -521,7 +531,7 @@ impl Parser {
         }
         let mut value = self.name("a value")?;
         while matches!(parameter, Parameter::Session(_)) && self.eat_symbol(',') {
-            value = format!("{value}, {}", self.name("a value")?);
+            value.extend([", ", &self.name("a value")?]);
         }
         match parameter {
             Parameter::Session(parameter) => {

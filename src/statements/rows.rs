@@ -18,7 +18,7 @@ use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::replication::{MigrationStatus, RangeStatus};
 use crate::status;
 use crate::status::view::MemberRole;
-use crate::status::{LevelReader, NodeCallbackError, next_tick};
+use crate::status::{LevelReader, NodeCallbackError};
 
 /// Page size range for lock scans. The page size follows the statement's `LIMIT`. A lock may yield
 /// no rows: `SHOW WAITERS` skips the locks that have no waiters. Without a minimum page size,
@@ -522,7 +522,7 @@ fn schedules(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
     while let Some(end) = page.last() {
         rows.extend(page.iter().map(|schedule| {
             let (definition, last) = (&schedule.definition, schedule.last.as_ref());
-            let next = next_tick(definition, now_ms);
+            let next = schedule.next_start(now_ms);
             vec![
                 SqlValue::text(&definition.id),
                 SqlValue::Boolean(definition.enabled),

@@ -4,8 +4,10 @@
 //! `DRY RUN`, is never separated from it. No optional clause starts with a statement's first
 //! keyword, so statements on lines of their own need no semicolons.
 
+use std::iter;
+
 use super::definitions::SCHEDULE;
-use super::lexer::{LINE_BREAK, Lexeme, scan, tokenize};
+use super::lexer::{Lexeme, Lexer};
 use super::parser::Parser;
 use super::sqlstate::StatementError;
 use super::statement::DefinitionAction::{Create, Replace};
@@ -22,36 +24,37 @@ pub struct ScriptStatement<'a> {
     pub statement: Statement,
 }
 
-/// Parses a script. A statement ends at a semicolon, or at the end of a line if the next line does
-/// not continue it.
+/// Parses a script, one statement at a time. A statement ends at a semicolon, or at the end of a
+/// line if the next line does not continue it. Execute none until the iterator has ended without
+/// an error.
 ///
 /// # Errors
 /// The parse errors of [`super::Statements::execute`]. Byte offsets refer to the whole script.
-pub fn parse_script(script: &str) -> Result<Vec<ScriptStatement<'_>>, StatementError> {
-    let mut parser = Parser::for_script(scan(script)?, script.len());
-    let mut statements = Vec::new();
-    while let Some(start) = parser.skip_semicolons() {
-        let parsed = parser.script_statement().and_then(|(statement, end)| {
-            let text = script[start..end].trim_end();
-            // This applies the limit on a statement's length.
-            tokenize(text)?;
-            check_schedule(&statement)?;
-            Ok(ScriptStatement { text, statement })
+/// Nothing is read after the first error.
+pub fn parse_script(
+    script: &str,
+) -> impl Iterator<Item = Result<ScriptStatement<'_>, StatementError>> {
+    let mut remaining = Some(Parser::new(script));
+    iter::from_fn(move || {
+        let parser = remaining.as_mut()?;
+        let start = parser.skip_semicolons()?;
+        let parsed = parser.script_statement().and_then(|(statement, text)| {
+            check_schedule(&statement).map(|()| ScriptStatement { text, statement })
         });
-        statements.push(parsed.map_err(|StatementError { sqlstate, error }| {
+        Some(parsed.map_err(|StatementError { sqlstate, error }| {
+            remaining = None;
             let line = script[..start].matches('\n').count() + 1;
             let message = format!("line {line}: {}", error.message());
             StatementError { sqlstate, error: Error::new(error.status(), message) }
-        })?);
-    }
-    Ok(statements)
+        }))
+    })
 }
 
 /// Returns whether `script` ends with a semicolon that is not part of a string or a comment.
 pub fn is_terminated(script: &str) -> bool {
-    let lexemes = scan(script).unwrap_or_default();
-    let last = lexemes.iter().map(|(_, lexeme)| lexeme).rfind(|lexeme| **lexeme != LINE_BREAK);
-    last == Some(&Lexeme::Symbol(';'))
+    let mut lexer = Lexer::new(script);
+    let lexemes = iter::repeat_with(|| lexer.next_token().lexeme);
+    lexemes.take_while(|lexeme| *lexeme != Lexeme::End).last() == Some(Lexeme::Symbol(';'))
 }
 
 /// Parses the JSON of a schedule, which the grammar treats as a string.

@@ -12,7 +12,7 @@ use super::format::{escaped, shell_quote};
 use super::view::{MemberRole, MemberRow, StatusView};
 use super::{
     catalog_alerts, certificate_alerts, configuration_alerts, gate_alerts, group_alerts,
-    history_alerts, member_alerts, schedule_alerts,
+    history_alerts, member_alerts, schedule_alerts, token_alerts,
 };
 use crate::node::MemberHealth;
 
@@ -104,7 +104,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 42] = [
+pub const RULES: [AlertRule; 44] = [
     rule("no_quorum", AlertLevel::Critical, member_alerts::no_quorum),
     rule("node_poisoned", AlertLevel::Critical, member_alerts::poisoned),
     rule("member_diverged", AlertLevel::Critical, member_alerts::diverged),
@@ -132,9 +132,11 @@ pub const RULES: [AlertRule; 42] = [
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, gate_alerts::renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, gate_alerts::clock_unreliable),
+    rule("tokens_ahead", AlertLevel::Warning, token_alerts::ahead),
     rule("disk_slow", AlertLevel::Warning, member_alerts::disk_slow),
     rule("certificate_expires", AlertLevel::Warning, certificate_alerts::expires),
     rule("certificate_reload", AlertLevel::Warning, certificate_alerts::reload),
+    rule("revocations_differ", AlertLevel::Warning, certificate_alerts::revocations_differ),
     rule("schedule_failed", AlertLevel::Warning, schedule_alerts::failed),
     rule("schedule_stuck", AlertLevel::Warning, schedule_alerts::stuck),
     rule("schedule_missed", AlertLevel::Warning, schedule_alerts::missed),
@@ -295,13 +297,47 @@ mod tests {
     use crate::catalog::CatalogHostRow;
     use crate::gate::{DenialReason, GateMode};
     use crate::ledger::schedules::{ProblemKind, ScheduleProblem};
-    use crate::node::{EngineKind, LeaseState, ProcessInfo};
+    use crate::node::{ChainLink, EngineKind, LeaseState, NextRenewal, ProcessInfo, Revocations};
     use crate::replication::{
         CallbackError, GroupSettings, GroupStatus, LossStatus, Problem, ProblemCode, ReplicaState,
         ReplicaStatus,
     };
     use crate::status::NodeCallbackError;
     use crate::status::view::{GateRow, MigrationRow, ObservedPhase, PhaseReason};
+
+    fn expire_in(status: &mut StatusView, expires_s: i64) {
+        let renewal = NextRenewal { link: ChainLink::Leaf, expires_s, due: true };
+        status.members[1].certificate_renewal = Some(renewal);
+    }
+
+    /// Gives each member its present list and that of ten minutes ago. A letter is a certificate.
+    fn revoke(status: &mut StatusView, lists: [(&str, &str); 3]) {
+        for (member, (now, earlier)) in status.members.iter_mut().zip(lists) {
+            let earlier_digest = (earlier != "?").then(|| earlier.to_owned());
+            member.revocations =
+                Some(Revocations { count: now.len(), digest: now.to_owned(), earlier_digest });
+        }
+    }
+
+    #[test]
+    fn revocations_are_reported_only_while_they_have_differed_for_ten_minutes() {
+        for (lists, expected) in [
+            ([("x", "x"), ("x", "x"), ("", "")], &[2][..]),
+            ([("x", "x"), ("", ""), ("", "")], &[0]),
+            ([("xyz", "xy"), ("xyz", "xy"), ("x", "x")], &[2]),
+            ([("xy", "xy"), ("x", "x"), ("", "")], &[1, 2]),
+            ([("x", "?"), ("x", "x"), ("", "")], &[2]),
+            ([("x", ""), ("x", ""), ("", "")], &[]),
+            ([("x", "x"), ("x", "x"), ("x", "")], &[]),
+            ([("x", "x"), ("x", "x"), ("", "?")], &[]),
+        ] {
+            let mut status = healthy();
+            revoke(&mut status, lists);
+            let named = Vec::from_iter(active_alerts(&status).into_iter().filter_map(|a| a.node));
+            let expected = expected.iter().map(|at: &usize| status.members[*at].name.clone());
+            assert_eq!(named, Vec::from_iter(expected), "{lists:?}");
+        }
+    }
 
     fn member(name: &str) -> MemberRow {
         MemberRow {
@@ -318,6 +354,7 @@ mod tests {
                 data_dir: Some("/data".to_owned()),
                 tls_ca: Some("/ca.pem".to_owned()),
                 tls_cert: Some("/cert.pem".to_owned()),
+                tls_revoked: Some("/revoked".to_owned()),
             },
             ..MemberRow::default()
         }
@@ -496,10 +533,14 @@ mod tests {
             |s| s.gates[1].reason = Some(PhaseReason::Denied(DenialReason::Suspended)),
             &["clock_unreliable"],
         ),
+        (|s| set_clocks(s, [-3_600, -3_600, 0]), &["tokens_ahead"]),
+        (|s| set_clocks(s, [-3_600, 0, 0]), &[]),
+        (|s| set_clocks(s, [-5, -5, -5]), &[]),
         (|s| s.members[1].fsync_p99 = Some(Duration::from_millis(100)), &["disk_slow"]),
-        (|s| s.members[1].certificate_expires_s = Some(86_400), &["certificate_expires"]),
-        (|s| s.members[1].certificate_expires_s = Some(-1), &["certificate_expires"]),
+        (|s| expire_in(s, 86_400), &["certificate_expires"]),
+        (|s| expire_in(s, -1), &["certificate_expires"]),
         (|s| s.members[1].reload_error = Some("no key".to_owned()), &["certificate_reload"]),
+        (|s| revoke(s, [("xy", "xy"), ("x", "x"), ("xy", "xy")]), &["revocations_differ"]),
         (|s| add_job_problem(s, ProblemKind::Failed), &["schedule_failed"]),
         (|s| add_job_problem(s, ProblemKind::Stuck), &["schedule_stuck"]),
         (|s| add_job_problem(s, ProblemKind::Missed), &["schedule_missed"]),
@@ -523,6 +564,16 @@ mod tests {
         let is_complete =
             words[0] != "tenure" || ["--connect", "doctor", "version"].contains(&words[1]);
         assert!(is_complete, "{fix}");
+    }
+
+    /// Sets each member's clock to that many seconds after the time of the last token.
+    fn set_clocks(status: &mut StatusView, seconds: [i64; 3]) {
+        let token_ms: u64 = 1_800_000_000_000;
+        status.counts.last_token = Some(token_ms * 1_000);
+        for (member, seconds) in status.members.iter_mut().zip(seconds) {
+            member.ledger_level = Some(4);
+            member.now_ms = token_ms.checked_add_signed(seconds * 1_000);
+        }
     }
 
     fn add_job_problem(status: &mut StatusView, kind: ProblemKind) {
@@ -565,9 +616,14 @@ mod tests {
                 assert!(!alert.text.is_empty() && alert.fix.is_some(), "{alert:?}");
                 assert_complete(alert.fix.as_ref().unwrap());
                 let names_object = alert.node.is_some() || alert.subject.is_some();
-                let is_global =
-                    ["no_quorum", "no_fault_tolerance", "version_skew", "upgrade_unfinished"]
-                        .contains(&alert.id);
+                let is_global = [
+                    "no_quorum",
+                    "no_fault_tolerance",
+                    "tokens_ahead",
+                    "version_skew",
+                    "upgrade_unfinished",
+                ]
+                .contains(&alert.id);
                 assert_ne!(names_object, is_global, "{alert:?}");
             }
         }

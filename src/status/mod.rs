@@ -20,6 +20,7 @@ mod search;
 mod summary;
 mod ticks;
 mod timeline;
+mod token_alerts;
 pub mod view;
 
 pub use self::format::format_duration;
@@ -29,7 +30,6 @@ pub use self::overview::{
 };
 pub(crate) use self::reader::LevelReader;
 pub use self::search::{Matches, SearchResults, locks, search};
-pub(crate) use self::ticks::next_tick;
 pub use self::timeline::{GroupHistory, TimelineSpan};
 pub use crate::node::ledger_events::{LedgerEvent, LedgerEventKind, LedgerEvents};
 
@@ -408,12 +408,14 @@ fn members(
         row.ops_listen_error = report.ops_listen_error.clone();
         row.hung_checks = report.hung_checks.clone();
         row.certificate_expires_s = net.and_then(|net| net.certificate_expires_s);
-        row.certificate_link = net.and_then(|net| net.certificate_link);
+        row.certificate_renewal = net.and_then(|net| net.next_renewal());
         row.client_certificates =
             net.map(|net| net.client_certificates.clone()).unwrap_or_default();
         row.reload_error = net.and_then(|net| net.reload_error.clone());
+        row.revocations = net.and_then(|net| net.revocations.clone());
         row.version = status.version.clone();
         row.level = status.level;
+        row.now_ms = Some(report.now_ms);
         row.ledger_level = status.ledger_level.as_ref().map(|(level, _)| *level);
         row.decision_digests = status.decision_digests.clone();
         let gates = status.gates.iter().filter(|gate| group_of_gate(&gate.name).is_none());
@@ -518,6 +520,7 @@ fn lock_row(busy: &BusyLock) -> LockRow {
 
 fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let ScheduleOverview { state, records } = overview;
+    let (next_ms, next) = (state.next_start(now_ms), ticks::coming_day(&state, now_ms));
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "on demand".to_owned(),
@@ -529,7 +532,6 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
         Some(RunScope::EachTarget { .. }) => ScheduleScope::EachTarget,
         Some(RunScope::Singleton) | None => ScheduleScope::OneNode,
     };
-    let next_ms = next_tick(&definition, now_ms);
     let mut running = state.runs.iter().filter(|run| run.state != RunState::Due);
     let run = running.find_map(|run| Some((run, run.started_ms?)));
     let duration =
@@ -537,13 +539,12 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let last = records.last();
     let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
     let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
-    let pause = state.paused.filter(|pause| pause.until_ms > now_ms);
     ScheduleRow {
         fires,
         scope,
         tasks: definition.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", "),
         next_ms,
-        next: ticks::coming_day(&definition, now_ms),
+        next,
         distant_tick: next_ms.map(|ms| between(now_ms, ms)).filter(|wait| *wait >= ticks::DAY),
         history: records.iter().map(|record| history_label(record.state)).collect(),
         last: duration.map_or_else(|| "–".to_owned(), format_duration),
@@ -552,7 +553,7 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
             progress: f64::from(run.progress) / 1000.0,
             age: between(started_ms, now_ms),
         }),
-        paused: pause.map(|pause| note(pause.note)).or(disabled),
+        paused: state.paused.map(|pause| note(pause.note)).or(disabled),
         last_state: last.map(|record| record.state),
         problems: state.problems,
         id: definition.id,

@@ -15,7 +15,7 @@ use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
 use crate::ledger::replication::{CallbackError, GroupId, GroupRow, ReplicationTable};
-use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Pause, ScheduleInfo};
+use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, ScheduleInfo};
 use crate::ledger::{BusiestLocks, HistoryRange, PAGE_MAX, Query, QueryResult};
 use crate::node::Node;
 use crate::node::ledger_events::{LedgerEvent, read_events};
@@ -265,17 +265,15 @@ fn schedules(
         return Ok(Vec::new());
     }
     let first = ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX)?;
-    schedule_overviews(ledger, first, status.paused.as_ref())
+    schedule_overviews(ledger, first)
 }
 
-/// Adds each schedule's history, and `pause`, which applies to all schedules.
+/// Adds each schedule's history.
 pub(super) fn schedule_overviews(
     ledger: &LocalLedger<'_>,
     schedules: Vec<ScheduleInfo>,
-    pause: Option<&Pause>,
 ) -> Result<Vec<ScheduleOverview>> {
-    let overview = |mut state: ScheduleInfo| {
-        state.paused = state.paused.into_iter().chain(pause.cloned()).max_by_key(|p| p.until_ms);
+    let overview = |state: ScheduleInfo| {
         let records = ledger.schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)?;
         Ok(ScheduleOverview { state, records })
     };

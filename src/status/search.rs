@@ -161,8 +161,7 @@ fn find_schedules(
         page = ledger.list_schedules(&last, SCHEDULE_PAGE)?;
     }
     let now_ms = (node.clock().realtime_ns() / NS_PER_MS) as i64;
-    let pause = if found.is_empty() { None } else { ledger.orchestrator_status()?.paused };
-    let overviews = schedule_overviews(ledger, found, pause.as_ref())?;
+    let overviews = schedule_overviews(ledger, found)?;
     Ok(Matches::first(overviews.into_iter().map(|s| schedule_row(s, now_ms)).collect(), ROWS_MAX))
 }
 

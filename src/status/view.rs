@@ -16,7 +16,7 @@ use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
 use crate::ledger::schedules::ScheduleProblem;
 use crate::node::{
-    ChainLink, ClientCertificate, EngineKind, EventLevel, LeaseState, MemberHealth, ProcessInfo,
+    ClientCertificate, EngineKind, EventLevel, LeaseState, MemberHealth, NextRenewal, ProcessInfo,
 };
 use crate::orchestrator::RunState;
 use crate::replication::{GroupState, GroupStatus};
@@ -252,20 +252,26 @@ pub struct MemberRow {
     pub hung_checks: Vec<String>,
     /// Seconds until the member's certificate expires. Negative if it has expired.
     pub certificate_expires_s: Option<i64>,
-    /// The certificate in the member's chain to which `certificate_expires_s` refers.
-    #[serde(skip)]
-    pub certificate_link: Option<ChainLink>,
+    /// The certificate in the member's chain that must be renewed next.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_renewal: Option<NextRenewal>,
     /// The member's clients whose certificates have expired or expire next.
     #[serde(skip)]
     pub client_certificates: Vec<ClientCertificate>,
     /// Why the member could not reload its changed certificate files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reload_error: Option<String>,
+    /// The member's list of revoked certificates.
+    #[serde(skip)]
+    pub revocations: Option<crate::node::Revocations>,
     /// Library version.
     pub version: Option<String>,
     /// Feature level of that version: a number that increases with each release that adds
     /// operations or messages.
     pub level: Option<u16>,
+    /// The member's wall clock, in Unix ms.
+    #[serde(skip)]
+    pub now_ms: Option<u64>,
     /// Feature level of the member's ledger.
     #[serde(skip)]
     pub ledger_level: Option<u16>,

@@ -169,6 +169,7 @@ fn hello_seeds() -> Vec<Vec<u8>> {
         class: crate::net::ConnectionClass::Bulk,
         to: None,
         address: "127.0.0.1:1".into(),
+        has_acl_file: Default::default(),
     };
     vec![body(EnvelopeKind::NetHello, &hello)]
 }
@@ -290,7 +291,10 @@ fn themis(data: &[u8]) {
 }
 
 fn themis_seeds() -> Vec<Vec<u8>> {
-    vec![br#"{"id":"s","tasks":["t"],"frequency":"daily","window_start_hour":3}"#.to_vec()]
+    let daily = br#"{"id":"s","tasks":["t"],"frequency":"daily","window_start_hour":3}"#;
+    let custom =
+        br#"{"id":"s","tasks":["t"],"frequency":"custom","cron_expression":"*/5 3 1-31 * mon *"}"#;
+    vec![daily.to_vec(), custom.to_vec()]
 }
 
 /// Decodes a log entry and applies it to two ledgers, which must agree.

@@ -121,6 +121,7 @@ fn hellos() -> Vec<Vec<u8>> {
         class: ConnectionClass::Bulk,
         to: Some("b".into()),
         address: "127.0.0.1:1".into(),
+        has_acl_file: Default::default(),
     };
     let party = Party::Client("x".into());
     let (role, class) = (PartyRole::Client, ConnectionClass::Client);

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::time::Duration;
 
+use tenure::base::Config;
 use tenure::base::interrupt::uninterruptible;
 use tenure::node::Node;
 
@@ -77,7 +78,7 @@ impl Client {
                  or set TENURE_CONNECT",
             ));
         }
-        Ok(Client(open_node(settings)?))
+        Ok(Client(open_node(&settings.to_config()?)?))
     }
 }
 
@@ -99,7 +100,6 @@ impl Drop for Client {
 }
 
 /// Opens a node, and its HTTP endpoint if `ops_listen` is set.
-pub fn open_node(settings: &Settings) -> Result<Node> {
-    let config = settings.to_config()?;
-    Ok(tenure::http::open(&config, || Node::open(&config))?)
+pub fn open_node(config: &Config) -> Result<Node> {
+    Ok(tenure::http::open(config, || Node::open(config))?)
 }

@@ -74,7 +74,7 @@ pub fn read_client_file(path: PathBuf) -> Result<BTreeMap<String, String>> {
 }
 
 /// Returns the library's settings that a client takes from `--config`, the environment, `--set` and
-/// `--connect`. It serves the programs that are written in Python.
+/// `--connect`, with absolute paths. It serves the programs that are written in Python.
 ///
 /// # Errors
 /// An I/O error, or a usage error that names the source of an invalid setting.
@@ -85,7 +85,10 @@ pub fn read_client_options(
 ) -> Result<BTreeMap<String, String>> {
     let config = config.map(|path| InputFile::from(path.into_os_string()));
     let sources = Sources { connect, config, loaded: OnceCell::new(), assignments };
-    Ok(sources.for_client()?.into_library_settings())
+    let settings = sources.for_client()?;
+    let config = settings.to_config()?.with_absolute_paths()?;
+    let names = settings.into_library_settings().into_keys();
+    names.map(|name| Ok((name.clone(), config.get(&name)?.to_owned()))).collect()
 }
 
 /// The options that select settings.

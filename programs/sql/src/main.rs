@@ -126,8 +126,12 @@ fn add_user(name: &str, class: UserClass, context: &Context) -> Result<Exit> {
 /// Accepts the names that a line of the user file can hold.
 fn user_name(text: &str) -> Result<String, &'static str> {
     let is_separator = |c: char| c == ':' || c.is_control();
-    if text.is_empty() || text.starts_with('#') || text.contains(is_separator) {
-        return Err("expected a name without colons or control characters, not starting with #");
+    // The reader of the file drops comments, blanks and a byte order mark at the start of a line.
+    let is_dropped = |c: char| c == '#' || c.is_whitespace() || c == '\u{feff}';
+    if text.is_empty() || text.starts_with(is_dropped) || text.contains(is_separator) {
+        return Err(
+            "expected a name without colons or control characters, not starting with # or a blank",
+        );
     }
     Ok(text.to_owned())
 }

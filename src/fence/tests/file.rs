@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::{Error, Status};
 use crate::fence::EpochFence;
-use crate::store::crash_disk::{CrashDisk, DiskFault};
+use crate::store::crash_disk::{CrashDisk, DiskFault, Garbage};
 use crate::waiting::{LIMIT, wait_until};
 
 const NOW: Duration = Duration::ZERO;
@@ -56,6 +56,24 @@ fn admitted_epoch_survives_power_loss() {
 }
 
 #[test]
+fn epoch_that_a_dead_process_has_stored_survives_power_loss() {
+    for step in 0..6 {
+        let disk = CrashDisk::new(step);
+        EpochFence::create_on(&disk, "fence").unwrap();
+        let fence = open(&disk).unwrap();
+        disk.schedule_fault(step, DiskFault::Errno(libc::EIO));
+        drop((fence.enter("a", 5, NOW), fence));
+        let disk = disk.kill_process();
+        drop(open(&disk).unwrap().enter("a", 5, NOW).unwrap());
+        assert_eq!(
+            open(&disk.power_cycle_synced_only()).unwrap().highest("a").unwrap(),
+            5,
+            "{step}"
+        );
+    }
+}
+
+#[test]
 fn missing_or_corrupt_file_is_rejected() {
     let disk = CrashDisk::new(1);
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataLost);
@@ -77,6 +95,24 @@ fn missing_or_corrupt_file_is_rejected() {
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
     disk.put("fence", b"");
     assert_eq!(open(&disk).unwrap_err().status(), Status::DataCorrupt);
+}
+
+#[test]
+fn garbled_sector_never_lowers_an_epoch() {
+    let disk = CrashDisk::new(1);
+    EpochFence::create_on(&disk, "fence").unwrap();
+    let fence = open(&disk).unwrap();
+    for resource in 0..40 {
+        drop(fence.enter(&format!("{resource:0250}"), 7, NOW).unwrap());
+    }
+    assert_eq!(disk.used_sectors("fence"), [0, 1, 2]);
+    for sector in 0..3 {
+        for garbage in Garbage::ALL {
+            let copy = disk.copy();
+            copy.garble_sector("fence", sector, garbage);
+            assert_eq!(open(&copy).unwrap_err().status(), Status::DataCorrupt, "{sector}");
+        }
+    }
 }
 
 #[test]

@@ -7,7 +7,6 @@ import { shape, state } from "./graphics.js";
 import { clock, count, plural, SECOND, duration, latency } from "./format.js";
 
 const SLOW_FSYNC_US = 50_000;
-const CERTIFICATE_WARNING_S = 14 * 86_400;
 
 const ALERTS_SHOWN = 6;
 const COUNTERS_SHOWN = 4;
@@ -81,10 +80,11 @@ function memberState(m) {
   return state("ok", m.rtt_us ? `healthy, ${latency(m.rtt_us)}` : "healthy");
 }
 
-function certificate(seconds) {
+function certificate({ certificate_expires_s: first, certificate_renewal: next }) {
+  const seconds = next?.expires_s ?? first;
   if (seconds == null) return "–";
   const left = seconds > 0 ? duration(seconds * SECOND) : "expired";
-  return seconds < CERTIFICATE_WARNING_S ? state("warning", left) : left;
+  return next?.due ? state("warning", left) : left;
 }
 
 const memberRow = (m) => html`<tr>
@@ -96,7 +96,7 @@ const memberRow = (m) => html`<tr>
     : m.behind ? plural(m.behind, "entry", "entries") : "–"}</td>
   <td class="right nowrap mid">${m.fsync_p99_us > SLOW_FSYNC_US
     ? state("warning", latency(m.fsync_p99_us)) : latency(m.fsync_p99_us)}</td>
-  <td class="right nowrap mid">${certificate(m.certificate_expires_s)}</td></tr>`;
+  <td class="right nowrap mid">${certificate(m)}</td></tr>`;
 
 export function members(all) {
   const rows = list(all);

@@ -16,6 +16,9 @@ const DATA = { empty: "no data", resyncing: "resyncing", unreported: "not report
 
 const position = (p) => `${p.epoch ?? "–"}:${p.offset ?? "–"}`;
 
+// An epoch has 16 digits, which would crowd out the other columns.
+const stacked = (p) => html`${p.offset ?? "–"}<span class="sub">epoch ${p.epoch ?? "–"}</span>`;
+
 const LEVELS = { primary: "ok", in_sync: "ok", down: "critical", unknown: "info" };
 
 const replicaState = ({ state: name, unhealthy, link_down: isCut }) => state(
@@ -38,7 +41,7 @@ const confirmation = (us) => Number.isFinite(us)
 const replicaRow = (r) => html`<tr>
   <td><bdi>${r.node}</bdi> <bdi class="soft mid">${r.address}</bdi>${list(r.errors).map(error)}</td>
   <td>${replicaState(r)}</td>
-  <td class="right nowrap">${r.position ? position(r.position) : DATA[r.data] ?? "unknown"}</td>
+  <td class="right">${r.position ? stacked(r.position) : DATA[r.data] ?? "unknown"}</td>
   <td class="right nowrap">${duration(r.lag_ms)}${confirmation(r.confirmation_time_us)}</td>
   <td class="right nowrap wide">${count(r.lag_offset)}</td></tr>`;
 

@@ -29,7 +29,7 @@ function gateRow(gate) {
       duration(gate.min_remaining_ms)}</td>
     <td class="right mid">${count(gate.in_flight)}</td>
     <td class="right mid">${count(gate.rejected_1h)}</td>
-    <td class="right soft wide">${count(gate.epoch || null)}</td></tr>`;
+    <td class="right soft wide">${gate.epoch || "–"}</td></tr>`;
 }
 
 export function gates({ gates: all, gates_truncated: isCut }) {
@@ -54,7 +54,7 @@ const waiter = ([name, metadata, ms], i) => html`<li><span class="num">${i + 1}<
   <span class="soft nowrap">${duration(ms)}</span></li>`;
 
 const holder = ({ name, token, held_ms: held }) => html`<li><span class="grow"><bdi>${name}</bdi>
-  <span class="soft">token ${count(token)}</span></span>
+  <span class="soft">token ${token ?? "–"}</span></span>
   <span class="soft nowrap">${duration(held)}</span></li>`;
 
 /** Renders the listed rows, and how many of the `total` are not listed. */
@@ -89,7 +89,7 @@ function lockRow(lock) {
     <td class="right nowrap roomy">${duration(lock.held_ms)}</td>
     <td class="right nowrap">${waiting ? html`<b>${count(waiting)}</b>`
       : html`<span class="soft">${waiting === 0 ? "none" : "–"}</span>`}</td>
-    <td class="right soft wide">${count(lock.token)}</td></tr>
+    <td class="right soft wide">${lock.token ?? "–"}</td></tr>
     ${detailRow(id, 6, () => lockDetails(lock))}`;
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use super::lexer::tokenize;
+use super::lexer::{Lexeme, Lexer};
 use super::*;
 use crate::base::{Config, Error};
 use crate::replication::{
@@ -60,10 +60,22 @@ fn code(text: &str) -> &'static str {
     parser::parse(text).unwrap_err().sqlstate.code()
 }
 
+fn token_offsets(text: &str) -> Vec<usize> {
+    let mut lexer = Lexer::new(text);
+    let tokens = std::iter::repeat_with(|| lexer.next_token());
+    tokens.take_while(|token| token.lexeme != Lexeme::End).map(|token| token.at).collect()
+}
+
 /// Returns the statements of a script, as they are executed.
 fn executed(script: &str) -> Vec<Statement> {
-    let parsed = parse_script(script).unwrap_or_else(|error| panic!("{script:?}: {error:?}"));
-    parsed.iter().map(|step| parser::parse(step.text).unwrap()).collect()
+    let steps =
+        parse_script(script).map(|step| step.unwrap_or_else(|e| panic!("{script:?}: {e:?}")));
+    steps.map(|step| parser::parse(step.text).unwrap()).collect()
+}
+
+/// Returns the error with which the parsing of a script ends.
+fn script_error(script: &str) -> StatementError {
+    parse_script(script).last().unwrap().unwrap_err()
 }
 
 #[test]
@@ -81,7 +93,7 @@ fn script_keeps_any_two_statements_apart() {
 #[test]
 fn statement_of_a_script_may_break_before_any_token() {
     for text in STATEMENTS.iter().chain([&CREATE_SCHEDULE]) {
-        for (at, _) in tokenize(text).unwrap() {
+        for at in token_offsets(text) {
             let script = format!("{}\n\n  -- next\n{}", &text[..at], &text[at..]);
             assert_eq!(executed(&script), [parser::parse(text).unwrap()], "{script:?}");
         }
@@ -97,11 +109,33 @@ fn mistake_anywhere_rejects_the_whole_script() {
         "DECOMMISSION NODE a REBALANCE",
         "DROP TABLE\nCOMMIT",
         "SHOW LOKS",
+        "REBALANCE\n'a",
+        "REBALANCE /* a",
         "CREATE SCHEDULE a AS '{'",
     ] {
-        let failed = parse_script(&format!("REBALANCE;\n{mistake}")).unwrap_err();
+        let failed = script_error(&format!("REBALANCE;\n{mistake}\nREBALANCE"));
         let message = failed.error.message();
         assert!(message.starts_with("line 2: ") || message.starts_with("line 3: "), "{message}");
+    }
+}
+
+#[test]
+fn script_is_read_only_up_to_its_first_mistake() {
+    let message = |script: &str| script_error(script).error.message().to_owned();
+    assert!(message("1,2\n'").starts_with("line 1: unknown statement \"1\""));
+    let long = format!("SET search_path = a{}, '", ", a".repeat(400_000));
+    assert_eq!(script_error(&long).sqlstate, SqlState::ProgramLimitExceeded, "{}", message(&long));
+}
+
+#[test]
+fn script_has_the_limit_of_each_statement_and_no_other() {
+    let longest = format!("SAVEPOINT '{}'", "a".repeat((1 << 20) - 12));
+    let comment = format!("/*{}*/", " ".repeat(1 << 20));
+    for end in ["\n", " ;", " ", &format!("\n{comment}")] {
+        assert_eq!(executed(&format!("{comment}{longest};{longest}{end}")).len(), 2);
+    }
+    for script in [longest.replace("'a", "'aa"), format!("{longest} -- a\n")] {
+        assert_eq!(script_error(&script).sqlstate, SqlState::ProgramLimitExceeded);
     }
 }
 
@@ -117,9 +151,8 @@ fn only_a_real_semicolon_terminates_typed_input() {
 fn truncated_statement_is_a_syntax_error() {
     for text in STATEMENTS {
         parser::parse(text).unwrap();
-        let parts = tokenize(text).unwrap();
-        for (end, _) in &parts {
-            let prefix = &text[..*end];
+        for end in token_offsets(text) {
+            let prefix = &text[..end];
             if let Err(failed) = parser::parse(prefix) {
                 assert_eq!(failed.sqlstate, SqlState::SyntaxError, "{prefix:?}: {failed:?}");
             }
@@ -148,9 +181,9 @@ fn all_string_literal_forms_are_parsed() {
 
 #[test]
 fn comment_delimiters_do_not_overlap() {
-    assert!(tokenize("/*/").is_err());
+    assert_eq!(Lexer::new("/*/").next_token().lexeme, Lexeme::Malformed("unterminated comment"));
     for comment in ["/**/", "/*/ a */"] {
-        assert!(tokenize(comment).unwrap().is_empty(), "{comment}");
+        assert!(token_offsets(comment).is_empty(), "{comment}");
     }
 }
 

@@ -53,13 +53,13 @@ pub struct Args {
 pub fn run(args: Args, context: &Context) -> Result<Exit> {
     let client = context.connect()?;
     let session = Statements::new(&client);
-    let execute = |script: &[ScriptStatement<'_>]| {
-        script.iter().try_for_each(|ScriptStatement { text, .. }| {
+    let execute = |Script { statements, .. }: Script<'_>| {
+        statements.iter().try_for_each(|text| {
             signals::check()?;
             let result = execute_reporting_lag(&client, &session, text).inspect_err(|_| {
                 if signals::check().is_err() {
                     notice("interrupted: the statement may still take effect; check SHOW CHANGES");
-                } else if script.len() > 1 {
+                } else if statements.len() > 1 {
                     notice(format_args!("stopped at this statement: {}", excerpt(text.trim())));
                 }
             })?;
@@ -67,7 +67,7 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
         })
     };
     if args.statements.is_empty() && io::stdin().is_terminal() {
-        typed_scripts()?.try_for_each(|script| execute(&parse(&script?)?))?;
+        typed_scripts()?.try_for_each(|script| execute(Script::parse(&[script?])?))?;
         return match session.transaction_state() {
             None => Ok(Exit::SUCCESS),
             Some(_) => Err(missing_commit("its statements were discarded")),
@@ -81,25 +81,37 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
     } else {
         join_unquoted(args.statements)
     };
-    let script = texts.iter().map(|text| parse(text)).collect::<Result<Vec<_>>>()?.concat();
-    if ends_in_transaction(&script) {
+    let script = Script::parse(&texts)?;
+    if script.ends_in_transaction {
         return Err(missing_commit("nothing was executed"));
     }
-    execute(&script)?;
+    execute(script)?;
     Ok(Exit::SUCCESS)
 }
 
-fn parse(script: &str) -> Result<Vec<ScriptStatement<'_>>> {
-    parse_script(script).map_err(|error| Error::Library(error.into()))
+/// Statements without a syntax error. Only their texts are kept, because a parsed statement can be
+/// dozens of times as large.
+#[derive(Default)]
+struct Script<'a> {
+    statements: Vec<&'a str>,
+    ends_in_transaction: bool,
 }
 
-fn ends_in_transaction(script: &[ScriptStatement<'_>]) -> bool {
-    let opens = |step: &ScriptStatement<'_>| match step.statement {
-        Statement::Begin { .. } => Some(true),
-        Statement::Commit | Statement::Rollback => Some(false),
-        _ => None,
-    };
-    script.iter().rev().find_map(opens) == Some(true)
+impl Script<'_> {
+    fn parse(texts: &[String]) -> Result<Script<'_>> {
+        let mut script = Script::default();
+        for parsed in texts.iter().flat_map(|text| parse_script(text)) {
+            let ScriptStatement { text, statement } =
+                parsed.map_err(|error| Error::Library(error.into()))?;
+            match statement {
+                Statement::Begin { .. } => script.ends_in_transaction = true,
+                Statement::Commit | Statement::Rollback => script.ends_in_transaction = false,
+                _ => {}
+            }
+            script.statements.push(text);
+        }
+        Ok(script)
+    }
 }
 
 fn missing_commit(effect: &str) -> Error {
@@ -125,14 +137,23 @@ fn typed_scripts() -> Result<impl Iterator<Item = Result<String>>> {
     let mut lines = in_background(|| iter::from_fn(|| typed_line().transpose()))?;
     Ok(iter::from_fn(move || {
         let mut script = String::new();
-        while !is_terminated(&script) {
-            match lines.next() {
-                Some(Ok(line)) => script += &line,
+        loop {
+            let line = match lines.next() {
+                Some(Ok(line)) => line,
                 None => return (!script.is_empty()).then_some(Ok(script)),
                 failure => return failure,
+            };
+            script += &line;
+            if script.len() > SCRIPT_MAX {
+                let limit = SCRIPT_MAX >> 20;
+                let message = format!("cannot read a statement: no semicolon within {limit} MiB");
+                return Some(Err(Error::usage(message)));
+            }
+            // No other line can end the script, so a pasted file is not scanned again at each line.
+            if (line.contains(';') || line.contains("*/")) && is_terminated(&script) {
+                return Some(Ok(script));
             }
         }
-        Some(Ok(script))
     }))
 }
 

@@ -63,7 +63,7 @@ pub enum Command {
     /// Show and change the ACL (client permissions and quotas), and end a client's sessions
     #[command(subcommand)]
     Acl(acl::Action),
-    /// Create TLS certificates, and show when they expire
+    /// Create TLS certificates, and check them
     ///
     /// Anyone who has the CA key, ca.key, can gain access to the cluster: do not store it on the
     /// servers.

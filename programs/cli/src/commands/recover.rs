@@ -49,7 +49,8 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
             Name::new(&recovered.node)
         ),
         "replica groups have no primary until you compare `tenure group status` and `tenure shard \
-         list` with the data on the servers, and run `tenure group confirm`"
+         list` with the data on the servers, and run `tenure group confirm`; a catalog host with \
+         newer changes waits for that too, and then drops them"
             .to_owned(),
     ];
     out.lines(&recovered, describe(&recovered).into_iter().chain(next_steps))?;

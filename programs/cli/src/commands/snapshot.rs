@@ -47,7 +47,8 @@ Use your own names, directories and addresses. With TLS, add each member's
 --config to its commands, and an administrator's --config to the others.
 
 Changes since the snapshot are lost: review the ACL, schedules and catalog.
-Catalog hosts reload the snapshot's catalog, and so drop newer objects.
+A catalog host with newer objects stops until step 4, and then drops them, so
+back up its data first.
 
 New fencing tokens are derived from this machine's clock, which must be
 correct. The command first waits for the old leases to expire. If a session

@@ -83,7 +83,7 @@ impl Listener {
         if let Some(files) = server.certificate.clone() {
             let thread = std::thread::Builder::new().name("sql-expiry".to_owned());
             thread
-                .spawn(move || ChainExpiry::monitor(|| files.current().expiry))
+                .spawn(move || ChainExpiry::monitor(|| files.current().expiry.clone()))
                 .map_err(|error| format!("cannot start the certificate thread: {error}"))?;
         }
         let accepting = Arc::clone(&server);

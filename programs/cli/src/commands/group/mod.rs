@@ -163,6 +163,9 @@ pub enum Action {
         wait: MigrationWait,
     },
     /// After a recovery or a restore, confirm the replication table, so that elections can start
+    ///
+    /// It also lets catalog hosts drop the schema changes that the cluster has lost, so back up the
+    /// data of every host that `tenure exec 'SHOW HOSTS'` shows as stalled.
     Confirm,
     /// Delete a group that owns no shards; servers that use sharding delete the group's data
     ///

@@ -73,11 +73,15 @@ pub struct Args {
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let signals = ServerSignals::install()?;
     let mut settings = member_settings(args, context)?;
-    let _temporary = if args.dev { apply_dev_defaults(&mut settings)? } else { None };
+    let temporary = if args.dev { apply_dev_defaults(&mut settings)? } else { None };
     check_required(&settings)?;
     let discovery = sentinel::options(&settings)?.map(Server::new).transpose();
     let discovery = discovery.map_err(|message| Error::failed("sentinel", message))?;
-    let node = open_node(&settings)?;
+    let mut config = settings.to_config()?;
+    if temporary.is_some() {
+        config.set_temporary();
+    }
+    let node = open_node(&config)?;
     let reporter = Reporter { out: &context.out, node: node.id().as_str() };
     let mut manager = ServiceManager::new();
     let served = discovery
