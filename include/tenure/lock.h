@@ -321,8 +321,8 @@ int32_t tenure_session_release(tenure_session session,
 /**
  * Gives up a manually renewed grant now, but keeps its lock from others for `delay_ms`. If the
  * process ends sooner, the lock expires just after that time, or earlier with its session. Until
- * then, tenure_session_renew() takes the grant back, and tenure_session_release() frees it. A
- * nested acquisition is only undone.
+ * then, tenure_session_release() frees it, and it cannot be renewed. A nested acquisition is only
+ * undone.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
@@ -692,7 +692,8 @@ int32_t tenure_election_resign(tenure_session session,
  * @param node Node handle.
  * @param job Job name, 1 to 1024 bytes. Jobs and locks have separate namespaces.
  * @param tick_ms Scheduled time of the tick in Unix ms. All callers must pass the same value,
- *   whatever their clocks show. At most a day ahead of this node's clock.
+ *   whatever their clocks show. At most a day ahead of this node's clock. The tick and that
+ *   clock must not both be over five minutes ahead of the cluster's clock.
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXISTS if this tick or a later one is already claimed, with that claim's

@@ -108,7 +108,7 @@ typedef struct tenure_lock_service {
                          tenure_error *err);
   /**
    * Required. Releases the lock. Returns #TENURE_ERR_NOT_HOLDER, with no effect, if `token` is
-   * not the current grant.
+   * not the current grant. A failed release is retried only with #TENURE_LOCK_SERVICE_FENCING.
    */
   int32_t (*release)(void *user,
                      tenure_bytes key,

@@ -620,6 +620,11 @@ typedef struct tenure_schedule {
    * Must be 0.
    */
   uint8_t reserved[5];
+  /**
+   * The task that runs when a run ends without success, or a tick is missed; NULL for none. Its
+   * handler calls tenure_task_failure().
+   */
+  const struct tenure_task_spec *on_failure;
 } tenure_schedule;
 
 /**
@@ -1197,7 +1202,8 @@ void tenure_task_free(struct tenure_task task);
    NULL, 0, NULL, 0, 0, 0, 0, \
    0, 1, 0, 0, 1, 0, 0, \
    0, 0, 0, 0, 0, 0, 15000, \
-   30000, TENURE_LOST_RETRIES_AUTO, 0, 0, false, false, {0}}
+   30000, TENURE_LOST_RETRIES_AUTO, 0, 0, false, false, {0}, \
+   NULL}
 
 /** The defaults of #tenure_task_info. */
 #define TENURE_TASK_INFO_INIT \

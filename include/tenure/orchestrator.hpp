@@ -65,6 +65,12 @@ class Task {
   /// @name Experimental
   /// @warning Experimental: these methods may change in any release.
   /// @{
+  /// Sets the task's note in the record of the run. The first 256 bytes are kept.
+  Result<void> note(std::string_view text) const {
+    return detail::call(tenure_task_note, task_, text);
+  }
+  /// Returns what an `on_failure` task is to deliver, as JSON. See tenure_task_failure().
+  Result<std::string> failure() const { return detail::get_text(tenure_task_failure, task_); }
   /// Reports the run's progress, from 0 to 1.
   Result<void> progress(double fraction) const {
     if (!(fraction >= 0 && fraction <= 1))

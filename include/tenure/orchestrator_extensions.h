@@ -2,7 +2,7 @@
 /**
  * @file
  * Extensions of the orchestrator: budgets, backfills, preconditions and topologies, and the
- * progress, checkpoints and pace of a task.
+ * note, failure, progress, checkpoints and pace of a task.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -110,6 +110,31 @@ int32_t tenure_orchestrator_backfill(tenure_orchestrator orchestrator,
                                      int64_t to_ms,
                                      uint64_t *out_count,
                                      tenure_error *err);
+
+/**
+ * Sets the task's note in the record of the run, in place of any earlier one.
+ *
+ * @param task Task handle.
+ * @param note The note, at most 4096 bytes. The first 256 are kept.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_note(tenure_task task, tenure_bytes note, tenure_error *err);
+
+/**
+ * Returns the failure that a schedule's `on_failure` task is to deliver, as JSON. It is a record
+ * of tenure_orchestrator_history(), with the further fields `schedule`, `failures` and `targets`.
+ * For any other task, it is `null`.
+ *
+ * @param task Task handle.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_task_failure(tenure_task task, char **out_text, size_t *out_len, tenure_error *err);
 
 /**
  * Reports the run's progress, which is sent with the next lease renewal.

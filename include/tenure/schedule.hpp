@@ -6,6 +6,8 @@
 #ifndef TENURE_SCHEDULE_HPP
 #define TENURE_SCHEDULE_HPP
 
+#include <optional>
+
 #include "node.hpp"
 #include "orchestrator.h"
 
@@ -36,6 +38,7 @@ struct Schedule : tenure_schedule {
   std::string id, cron, zone, params;
   RunScope scope;
   std::vector<TaskSpec> tasks;
+  std::optional<TaskSpec> on_failure;
   std::vector<tenure_time_window> windows, blackouts;
   Settings required_labels, attributes;
   GapPolicy gap{};
@@ -61,9 +64,11 @@ class RawSchedule : public tenure_schedule {
       : tenure_schedule(s),
         labels_(pairs_to_c(s.required_labels)),
         attributes_(pairs_to_c(s.attributes)),
-        after_(s.tasks.size()),
-        retry_on_(s.tasks.size()) {
+        after_(s.tasks.size() + 1),
+        retry_on_(s.tasks.size() + 1) {
     for (size_t i = 0; i < s.tasks.size(); i++) add_task(s.tasks[i], after_[i], retry_on_[i]);
+    if (s.on_failure) add_task(*s.on_failure, after_.back(), retry_on_.back());
+    on_failure = s.on_failure ? &tasks_.back() : nullptr;
     id = bytes(s.id);
     cron = bytes(s.cron);
     zone = bytes(s.zone);
@@ -75,7 +80,8 @@ class RawSchedule : public tenure_schedule {
     placement = static_cast<int32_t>(s.placement);
     misfire = static_cast<int32_t>(s.misfire);
     overlap = static_cast<int32_t>(s.overlap);
-    borrow(tasks_, tasks, task_count);
+    tasks = tasks_.data();
+    task_count = s.tasks.size();
     borrow(s.windows, windows, window_count);
     borrow(s.blackouts, blackouts, blackout_count);
     borrow(labels_, required_labels, required_label_count);

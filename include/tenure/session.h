@@ -37,7 +37,8 @@ int32_t tenure_node_session(tenure_node node,
                             tenure_error *err);
 
 /**
- * Opens an additional session, which the library renews.
+ * Opens an additional session, which the library renews. If the cluster does not respond, the call
+ * succeeds after the request timeout, and the session opens when the cluster is back.
  *
  * @param node Node handle.
  * @param name Holder name that other nodes see: 1 to 64 printable ASCII characters.

@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 from tenure import _core
+from tenure._arguments.items import read_items
 from tenure._base.deferred import call
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
@@ -335,7 +336,7 @@ def open_catalog(
     runners: list[CallRunner] = [batches] if checks is None else [batches, checks]
     try:
         plugs = (batches.plug, None if checks is None else checks.plug)
-        core = node._open.catalog(*plugs, position or b"", list(kinds))
+        core = node._open.catalog(*plugs, position or b"", read_items("kinds", kinds))
     except BaseException:
         for runner in runners:
             runner.close()

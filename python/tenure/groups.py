@@ -212,7 +212,9 @@ class Groups(NonCopyable):
         does not support the mode or the lease TTL. Raises ``UnsafeError`` if
         another server has a better copy than ``primary``, unless ``force`` is set.
         """
-        self._core.create(group, node_names(replicas), primary, force, group_settings(settings))
+        self._core.create(
+            group, node_names("replicas", replicas), primary, force, group_settings(settings)
+        )
 
     @with_options(ALTERABLE_GROUP_SETTINGS)
     def alter(self, group: str, **settings: Unpack[AlterableGroupOptions]) -> None:
@@ -366,7 +368,7 @@ class Servers(NonCopyable):
         Dead servers can be decommissioned too. Raises ``UnsafeError`` if too few servers would
         remain, or if others are being decommissioned.
         """
-        self._core.decommission(node_names(nodes))
+        self._core.decommission(node_names("nodes", nodes))
 
     def wait(self, node: str, *, timeout: Duration | None = None) -> None:
         """Waits until the evacuation or decommission of a server is complete.

@@ -37,6 +37,7 @@ from tenure._base.typing import Self, Unpack
 from tenure._core import current_owner, releasing
 from tenure._locks.election import LocksAndElections
 from tenure._locks.grant import BaseNode, end_grants, keep_open, mark_closed
+from tenure._locks.holders import Holders
 from tenure._locks.once import tick_ms, to_datetime
 from tenure._locks.shutdown import CLOSE_TIMEOUT_S, stop_work
 from tenure._locks.subscription import subscribe
@@ -52,7 +53,6 @@ from tenure.types import (
     DEFAULT_TTL,
     Duration,
     Event,
-    Holder,
     JobTick,
     Key,
     LockInfo,
@@ -219,6 +219,7 @@ class Node(LocksAndElections, BaseNode):
         self._may_block = self._open.may_block
         self._core = self._open.session()
         self._init_grants()
+        self._holders = Holders(self._open)
         self._services = set()
         self._listeners: list[Callable[[Event], object]] = []
         self._subscriptions = set()
@@ -316,8 +317,8 @@ class Node(LocksAndElections, BaseNode):
         return Listing(lambda last: self._locks_after(prefix, last))
 
     def _locks_after(self, prefix: Key, last: LockInfo | None) -> list[LockInfo]:
-        rows = self._open.locks(prefix, None if last is None else last.key, PAGE_SIZE)
-        return [LockInfo(key, tuple(Holder(*h) for h in holders)) for key, holders in rows]
+        after = None if last is None else last.key
+        return self._open.locks(prefix, after, PAGE_SIZE, self._holders)
 
     def granter(
         self, key: Key, *, ttl: Duration = 10.0, timeout: Duration | None = None
@@ -350,8 +351,8 @@ class Node(LocksAndElections, BaseNode):
 
         Raises ``UnavailableError`` without a quorum. The claim may have been committed despite that
         error; in that case a retry on this node returns the tick. Raises ``InvalidArgumentError``
-        if ``tick`` is more than a day ahead of this node's clock, and ``LimitError`` if the ledger
-        already has 16384 jobs.
+        if ``tick`` is more than a day ahead of this node's clock, or if both are over five minutes
+        ahead of the cluster's clock. Raises ``LimitError`` if the ledger already has 16384 jobs.
         """
         due_ms = tick_ms(tick)
         token = self._open.once(job, due_ms)

@@ -28,12 +28,15 @@ methods provide compatibility with the scheduler of the ThemisDB database.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import json
 import logging
+import os
 import sys
-from collections.abc import Awaitable, Callable, Mapping
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import Any, TypeVar, Union, cast, overload
@@ -42,7 +45,7 @@ from tenure import _core
 from tenure._arguments.help import SCHEDULE_FIELDS, with_options
 from tenure._arguments.schedule import EPOCH, ScheduleFields, to_json, to_unix_ms
 from tenure._arguments.schedule import fields as schedule_fields
-from tenure._arguments.settings import milliseconds
+from tenure._arguments.settings import milliseconds, node_names
 from tenure._base.deferred import call, call_awaitable, check_not_generator
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import PAGE_SIZE, Listing
@@ -51,6 +54,7 @@ from tenure._locks.grant import BaseNode, keep_open, mark_closed
 from tenure._runtime.declarations import Declarations
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
+from tenure._runtime.program import ProgramError, supervise
 from tenure._runtime.threads import now, start
 from tenure.enums import StopReason
 from tenure.errors import Error, OperationTimeout, WouldDeadlockError
@@ -61,6 +65,7 @@ from tenure.types import Duration
 __all__ = [
     "Orchestrator",
     "Precondition",
+    "ProgramError",
     "ScheduleFields",
     "Simulation",
     "Task",
@@ -173,6 +178,20 @@ class Task(NonCopyable):
             return self._core.params
 
     @property
+    def failure(self) -> dict[str, Any] | None:
+        """What a schedule's ``on_failure`` task is to deliver. ``None`` for any other task.
+
+        It is an entry of :meth:`Orchestrator.history`, with three further keys. ``schedule`` is the
+        schedule's ID, ``failures`` the number of failures that were merged, and ``targets`` says
+        where those happened.
+        """
+        return cast("dict[str, Any] | None", _with_datetimes(json.loads(self._core.failure)))
+
+    def note(self, text: str) -> None:
+        """Sets the task's note in the record of the run. The first 256 bytes are kept."""
+        self._core.note(text)
+
+    @property
     def checkpoint(self) -> bytes:
         """Checkpoint saved by this or an earlier attempt of the task. Empty if there is none.
 
@@ -231,6 +250,31 @@ class Task(NonCopyable):
         Experimental: this API may change in any release.
         """
         return self._core.pace(byte_count)
+
+    def run_program(
+        self,
+        argv: Sequence[str | os.PathLike[str]],
+        *,
+        cwd: str | os.PathLike[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        report_stderr: bool = False,
+    ) -> None:
+        """Runs a program in a process group of its own, and waits for it and its descendants.
+
+        When the handler must stop, they get SIGTERM, and SIGKILL shortly before the schedule's
+        ``grace`` or the timeout of a close ends. If the run's lease is lost, they get SIGKILL at
+        once. The processes of other users cannot be signaled, so the call waits for them. A daemon
+        that starts a session of its own is left alone. Except on Linux, so is any process that
+        leaves the group.
+
+        Raises :class:`ProgramError` if the program fails or is stopped. With ``report_stderr``, the
+        message ends with the last 160 bytes of the error output, and the rest is discarded.
+        Otherwise that output goes to this process's. ``cwd`` and ``env`` are as in ``subprocess``,
+        and so is the ``OSError`` for a program that cannot be executed.
+        """
+        with contextlib.closing(supervise(self._core, argv, cwd, env, report_stderr)) as pauses:
+            for seconds in pauses:
+                time.sleep(seconds)
 
     def __repr__(self) -> str:
         details = f"{self.kind!r} of {self.idempotency_key!r}, attempt {self.attempt}"
@@ -365,7 +409,7 @@ def _check_precondition(precondition: Precondition, request: _core.HostRequest) 
 def _query_topology(topology: Topology, request: _core.HostRequest) -> None:
     try:
         result = [
-            (str(target), [nodes] if isinstance(nodes, str) else list(nodes))
+            (str(target), node_names("topology", nodes))
             for target, nodes in call(topology, request.schedule).items()
         ]
         request.targets(result)
@@ -479,6 +523,8 @@ class Orchestrator(NonCopyable):
         From this call on, the worker starts no run of that schedule with an older definition,
         unless the write is refused. So declare the schedules before you register their handlers.
 
+        If the cluster is restored from an older backup, the worker writes the schedule again.
+
         The arguments are those of :meth:`schedule`, which waits for the write instead.
         """
         text = to_json("tasks", schedule_fields(schedule_id, tasks, fields))
@@ -528,6 +574,8 @@ class Orchestrator(NonCopyable):
 
     def get_themis(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule in ThemisDB's JSON format.
+
+        The key ``differences``, if present, lists what that format cannot express.
 
         Experimental: this API may change in any release.
         """
@@ -628,7 +676,8 @@ class Orchestrator(NonCopyable):
         Call this method after the correction. Ticks that started too early then start a second
         time. Without ``schedule_id``, the call applies to all schedules.
 
-        The call also forgets past failures, and the nodes that are no longer workers.
+        The call also forgets past failures, and the nodes that are down or have none of the
+        schedule's handlers.
         """
         self._core.reset(schedule_id)
 
@@ -669,7 +718,7 @@ class Orchestrator(NonCopyable):
     def next_fires(
         self, schedule_id: str, count: int = 10, after: datetime | None = None
     ) -> list[datetime]:
-        """Returns the next ticks of a schedule."""
+        """Returns the next ticks of a schedule, without those that its windows exclude."""
         return [
             _to_datetime(ms)
             for ms in self._core.next_fires(

@@ -73,6 +73,11 @@ class Holder:
     metadata: bytes
     waiters: int
     """Number of sessions waiting for the lock."""
+    process: str | None = dataclasses.field(default=None, compare=False)
+    """The holder's host and process, as ``HOST pid N``, because processes can share a name.
+
+    It is known only to a client that may read every lock, about the clients of the same member.
+    """
 
     def __post_init__(self) -> None:
         _convert(self, "mode", LockMode)

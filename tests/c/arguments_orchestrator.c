@@ -65,6 +65,9 @@ static int32_t work(void* user, tenure_task task, tenure_error* e) {
            tenure_task_check(task, (uint64_t*)((char*)&o.number + 1), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_progress(task, 1001, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_checkpoint(task, NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_note(task, huge, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_note(task, null_with_length, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_failure(task, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, huge, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_task_save_checkpoint(task, null_with_length, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
@@ -136,6 +139,8 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_get_info(t, &o.info, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_stop_reason(t, 1000, &o.stop, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_check(t, &o.number, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_note(t, empty, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_failure(t, &o.text, &o.needed, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_progress(t, 1, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_checkpoint(t, &o.text, &o.needed, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_task_save_checkpoint(t, empty, err));
@@ -196,6 +201,20 @@ int main(void) {
     if (i == 9) spec.reserved[0] = 1;
     if (i == 10) s.lock_ttl_ms = UINT64_MAX;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PUT(x, &s));
+  }
+  /* A list is measured before it is read: these items would fail with another message. */
+  {
+    static tenure_task_spec tasks[65];
+    const tenure_bytes halves[] = {{NULL, 600000}, {NULL, 600000}};
+    tenure_task_spec spec;
+    tenure_schedule s = singleton("s", "work", &spec);
+    tenure_error e, *err = &e;
+    spec.retry_on = halves, spec.retry_on_count = 2;
+    CHECK(PUT(x, &s) == TENURE_ERR_INVALID_ARGUMENT);
+    CHECK(strstr(e.message, "retry_on: 1200000 bytes"));
+    s.tasks = tasks, s.task_count = 65;
+    CHECK(PUT(x, &s) == TENURE_ERR_INVALID_ARGUMENT);
+    CHECK(strstr(e.message, "tasks: 65 items"));
   }
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_open(node, NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,

@@ -186,13 +186,13 @@ IS(offsetof(tenure_borrow, epoch), 0);
 #define ENDS_WITH(type, field) IS(offsetof(type, field) + sizeof(((type*)0)->field), sizeof(type))
 IS(sizeof(tenure_orchestrator_opts), 32);
 IS(sizeof(tenure_run_opts), 64);
-IS(sizeof(tenure_schedule), 272);
+IS(sizeof(tenure_schedule), 280);
 IS(sizeof(tenure_task_spec), 120);
 IS(sizeof(tenure_replica_opts), 56);
 IS(sizeof(tenure_group_spec), 72);
 IS(sizeof(tenure_shards_opts), 152);
 ENDS_WITH(tenure_orchestrator_opts, reserved);
-ENDS_WITH(tenure_schedule, reserved);
+ENDS_WITH(tenure_schedule, on_failure);
 ENDS_WITH(tenure_task_spec, reserved);
 ENDS_WITH(tenure_replica_opts, unreachable_ms);
 ENDS_WITH(tenure_group_spec, setting_count);

@@ -59,9 +59,21 @@ static int32_t work(void* user, tenure_task task, tenure_error* e) {
 }
 
 static int32_t fail(void* user, tenure_task task, tenure_error* e) {
-  (void)user, (void)task;
+  (void)user;
+  OK(tenure_task_note(task, text("3 of 4 tables"), err));
   strcpy(e->message, "disk full");
   return -1;
+}
+
+static int32_t notify(void* user, tenure_task task, tenure_error* e) {
+  (void)e;
+  char* json = NULL;
+  OK(tenure_task_failure(task, &json, NULL, err));
+  CHECK(strstr(json, "\"schedule\":\"backup\"") && strstr(json, "\"failures\":1"));
+  CHECK(strstr(json, "\"error\":\"disk full\"") && strstr(json, "\"note\":\"3 of 4 tables\""));
+  tenure_free(json);
+  add(user, 1);
+  return TENURE_OK;
 }
 
 static int32_t wait_for_cancel(void* user, tenure_task task, tenure_error* e) {
@@ -124,6 +136,19 @@ static void defaults_and_zeros(void) {
   OK(tenure_orchestrator_run_now(orchestrator, text("z"), &opts, &run, err));
   CHECK(run_contains(run, "\"tick_ms\":0"));
   OK(tenure_orchestrator_remove(orchestrator, text("z"), TENURE_ANY_REVISION, err));
+}
+
+static void failure_is_delivered(void) {
+  static int delivered;
+  tenure_task_spec spec, on_failure = TENURE_TASK_SPEC_INIT;
+  tenure_schedule s = singleton("backup", "fail", &spec);
+  on_failure.kind = text("notify"), s.on_failure = &on_failure;
+  OK(tenure_orchestrator_schedule(orchestrator, &s, 0, NULL, err));
+  OK(tenure_orchestrator_task(orchestrator, text("notify"), notify, &delivered, NULL, 0, err));
+  uint64_t run = 0;
+  OK(tenure_orchestrator_run_now(orchestrator, text("backup"), NULL, &run, err));
+  WAIT_UNTIL(value(&delivered) == 1);
+  OK(tenure_orchestrator_remove(orchestrator, text("backup"), TENURE_ANY_REVISION, err));
 }
 
 int main(int argc, char** argv) {
@@ -223,6 +248,7 @@ int main(int argc, char** argv) {
                tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
 
   defaults_and_zeros();
+  failure_is_delivered();
 
   /* A schedule in ThemisDB's format. */
   OK(tenure_themis_put(orchestrator,

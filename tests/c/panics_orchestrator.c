@@ -39,6 +39,8 @@ static int32_t work(void* user, tenure_task task, tenure_error* e) {
   FAILS(tenure_task_get_info(task, &info, err));
   FAILS(tenure_task_stop_reason(task, 0, &reason, err));
   FAILS(tenure_task_check(task, NULL, err));
+  FAILS(tenure_task_note(task, text("x"), err));
+  FAILS(tenure_task_failure(task, fresh(&buf), &needed, err));
   FAILS(tenure_task_progress(task, 1, err));
   FAILS(tenure_task_checkpoint(task, fresh(&buf), &needed, err));
   FAILS(tenure_task_save_checkpoint(task, text("x"), err));

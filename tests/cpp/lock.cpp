@@ -40,7 +40,7 @@ static void adapter_keeps_a_released_key() {
     const auto holder = observer.holder(key).value();
     return holder ? holder->remaining : 0ms;
   };
-  Adapter rival(open("rival"));
+  Adapter rival(open("rival"), 0ms);
   {
     Adapter a(open("a"), 1h);
     CHECK(a.tryAcquire("job", four_hours_ms) && !a.tryAcquire("job", four_hours_ms));
@@ -48,11 +48,8 @@ static void adapter_keeps_a_released_key() {
     a.release("job");
     CHECK(!rival.tryAcquire("job", 1000) && rival.getHolderNodeId("job") == "a");
     CHECK(remaining("job") > 50min && remaining("job") < 61min);
-    // The node takes the key again, once, for the whole TTL. A bad request changes nothing.
-    CHECK(!a.tryAcquire("job", -1) && remaining("job") < 61min);
-    CHECK(a.tryAcquire("job", four_hours_ms) && !a.tryAcquire("job", four_hours_ms));
-    CHECK(remaining("job") > 3h);
-    a.release("job");
+    // The holder's own next poll must not run the tick again.
+    CHECK(!a.tryAcquire("job", four_hours_ms) && remaining("job") < 61min);
     CHECK(a.tryAcquire("short", 10min / 1ms) && a.tryAcquire("unreleased", four_hours_ms));
     a.release("short");
     CHECK(remaining("short") > 5min && remaining("short") < 11min);
@@ -60,13 +57,9 @@ static void adapter_keeps_a_released_key() {
   for (const char* key : {"job", "unreleased"})
     CHECK(!rival.tryAcquire(key, 1000) && remaining(key) > 50min && remaining(key) < 61min);
 
-  // The default hold is 30 s, and the ledger ends a hold.
+  // The ledger ends a hold.
   const auto start = std::chrono::steady_clock::now();
   const auto elapsed = [&] { return std::chrono::steady_clock::now() - start; };
-  CHECK(rival.tryAcquire("default", four_hours_ms));
-  rival.release("default");
-  const auto rest = remaining("default");
-  CHECK(rest < 31s && rest + elapsed() > 29s);
   CHECK(Adapter(open("b"), 300ms).tryAcquire("brief", four_hours_ms));
   WAIT_UNTIL(rival.tryAcquire("brief", 1000));
   CHECK(elapsed() >= 300ms);
@@ -81,7 +74,50 @@ static void adapter_keeps_a_released_key() {
   }
 }
 
+// Records what the adapter asks of its lock.
+struct Recorder : NeverGranted {
+  bool tryAcquireAtLeast(const std::string&, int64_t ttl_ms, tenure::milliseconds min) override {
+    ttl = tenure::milliseconds(ttl_ms);
+    hold = min;
+    return true;
+  }
+  tenure::milliseconds ttl{}, hold{};
+};
+
+static void adapter_holds_a_key_for_its_tick_by_default() {
+  const auto recorder = std::make_shared<Recorder>();
+  Adapter adapter(recorder);
+  CHECK(adapter.tryAcquire("job", four_hours_ms) && recorder->ttl == 4h);
+  CHECK(recorder->hold > 15s && recorder->hold <= 75s);
+  CHECK(adapter.tryAcquire("job", 1) && recorder->ttl == recorder->hold);
+  CHECK(adapter.tryAcquire("job", -1) && recorder->ttl == -1ms);
+}
+
+// In virtual time, two nodes poll every 10 s, and start a job at each poll in a matching minute.
+static void each_tick_starts_once(int period_minutes, std::chrono::seconds skew,
+                                  std::chrono::seconds job) {
+  using Time = std::chrono::system_clock::time_point;
+  constexpr int minutes = 600;
+  std::map<int64_t, int> starts;
+  Time free_at;
+  // The polls drift through every phase of the minute.
+  for (Time now(1h); now < Time(1h + 1min * minutes); now += 10'007ms) {
+    for (const auto& [delay, ahead] : {std::pair(0ms, 0s), std::pair(3'500ms, skew)}) {
+      const Time poll = now + delay, local = poll + ahead;
+      const int64_t minute = local.time_since_epoch() / 1min;
+      if (minute % period_minutes != 0 || poll < free_at) continue;
+      ++starts[minute];
+      free_at = poll + std::max<tenure::milliseconds>(job, tenure::detail::hold_of_tick(local));
+    }
+  }
+  for (int minute = 60; minute < 60 + minutes; minute += period_minutes) CHECK(starts[minute] == 1);
+}
+
 int main() {
+  adapter_holds_a_key_for_its_tick_by_default();
+  for (const int period_minutes : {1, 2, 60})
+    for (const auto skew : {-15s, -1s, 0s, 1s, 15s})
+      for (const auto job : {0s, 12s, 45s}) each_tick_starts_once(period_minutes, skew, job);
   cluster_lock_rejects_a_private_node();
   adapter_keeps_a_released_key();
 
@@ -115,6 +151,10 @@ int main() {
   // A late release by the first holder does not free the second holder's lock.
   a.release("ttl");
   CHECK(a.getHolderNodeId("ttl") == "node-b" && !a.tryAcquire("ttl", 1'000));
+
+  // A TTL below the minimum does not make a free lock look busy.
+  CHECK(a.tryAcquire("instant", 1));
+  WAIT_UNTIL(b.tryAcquire("instant", 99));
 
   // Bad arguments acquire nothing.
   CHECK(!a.tryAcquire("", 1'000) && !a.tryAcquire("bad", 0) && !a.tryAcquire("bad", -1) &&

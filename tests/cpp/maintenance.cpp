@@ -231,9 +231,9 @@ int main(int argc, char** argv) {
   CHECK(o.createSchedule("f", R"({"id": "f", "name": "F", "tasks": ["consistency_check"]})"));
   run(o, "f", "\"failed\"");
   CHECK((recording->released() == std::vector<std::string>{"a", "f"}));
-  // The lock TTL is derived from an enforced window. A TTL in the schedule overrides it.
+  // The lock TTL is derived from the window, enforced or not. A TTL in the schedule overrides it.
   // The TTL survives a round trip and can be patched.
-  CHECK(recording->acquired()[0].second == 24 * 3'600'000 + 30'000);
+  CHECK(recording->acquired()[0].second == 4 * 3'600'000 + 30'000);
   CHECK(recording->acquired()[1].second == 4 * 3'600'000 + 30'000);
   CHECK(contains(o.patchSchedule("a", R"({"lock_ttl_ms": 120000})"), "\"lock_ttl_ms\":120000"));
   run(o, "a", "\"succeeded\"");

@@ -64,7 +64,29 @@ static void ttl_of_the_lock(const tenure::Node& node, tenure::Orchestrator& orch
   CHECK(orchestrator.set_distributed_lock(nullptr));
 }
 
+static void failure_is_delivered() {
+  auto node = tenure::Node::open({}).value();
+  auto orchestrator = tenure::Orchestrator::open(node, {}).value();
+  auto schedule = singleton("backup", "dump");
+  schedule.on_failure = tenure::TaskSpec("notify");
+  CHECK(orchestrator.schedule(schedule));
+  CHECK(orchestrator.task("dump", [](const tenure::Task& task) {
+    CHECK(task.failure().value() == "null" && task.note("3 of 4 tables"));
+    return fail(task);
+  }));
+  std::atomic<bool> is_delivered{false};
+  CHECK(orchestrator.task("notify", [&](const tenure::Task& task) -> tenure::Result<void> {
+    CHECK(contains(task.failure(), "disk full") && contains(task.failure(), "3 of 4 tables"));
+    is_delivered = true;
+    return {};
+  }));
+  CHECK(orchestrator.run_now("backup"));
+  WAIT_UNTIL(is_delivered.load());
+  CHECK(orchestrator.close(60s));
+}
+
 int main() {
+  failure_is_delivered();
   auto node = tenure::Node::open({{"node_id", "c++"}});
   CHECK(node);
   tenure::OrchestratorOptions options;

@@ -46,15 +46,17 @@ int main(int, char** argv) {
   using Adapter = tenure::LockAdapter<tenure::DistributedLock>;
   Adapter patient(tenure::ClusterLock::open(node, "patient").value(), 1h);
   Adapter brief(tenure::ClusterLock::open(node, "brief").value(), 5s);
-  CHECK(patient.tryAcquire("kept", 4h / 1ms) && patient.tryAcquire("retaken", 4h / 1ms));
-  patient.release("retaken");
+  CHECK(patient.tryAcquire("kept", 4h / 1ms) && patient.tryAcquire("shortened", 4h / 1ms));
+  patient.release("shortened");
   CHECK(brief.tryAcquire("freed", 4h / 1ms));
 
   auto released = session.acquire("released").value(), held = session.acquire("held").value();
   request("stop");
   brief.release("freed");
   patient.release("kept");
-  CHECK(!patient.tryAcquire("retaken", 4h / 1ms));
+  // A server can start during the outage.
+  const auto late = tenure::ClusterLock::open(node, "late").value();
+  CHECK(!late->tryAcquire("late", 60'000) && late->lastError()->status() == Status::Unavailable);
   auto waiter = std::async(std::launch::async, [&] { return session.acquire("awaited"); });
   CHECK(status(held.renew(10s)) != Status::Ok);
   CHECK(status(released.release()) == Status::Unavailable);
@@ -85,11 +87,12 @@ int main(int, char** argv) {
 
   request("start");
   CHECK(status(waiter.get()) == Status::Ok);
+  WAIT_UNTIL(late->tryAcquire("late", 60'000));
   WAIT_UNTIL(lock->tryAcquire("day", 10'000));
   WAIT_UNTIL(lock->tryAcquire("released", 10'000));
   WAIT_UNTIL(lock->tryAcquire("freed", 10'000));
   const auto observer = node.open_session("observer", 1h).value();
-  for (const char* key : {"kept", "retaken"}) {
+  for (const char* key : {"kept", "shortened"}) {
     WAIT_UNTIL(observer.holder(key).value().value().remaining < 61min);
     CHECK(!lock->tryAcquire(key, 10'000) && lock->getHolderNodeId(key) == "patient");
   }

@@ -337,6 +337,6 @@ fn invalid(name: &str, cause: &str) -> Error {
 }
 
 #[cold]
-fn too_long(name: &str, len: usize, max: usize) -> Error {
+pub(crate) fn too_long(name: &str, len: usize, max: usize) -> Error {
     Error::invalid(name, format_args!("{len} bytes exceed the limit of {max}"))
 }

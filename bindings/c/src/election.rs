@@ -140,7 +140,8 @@ pub unsafe extern "C" fn tenure_election_resign(
 /// @param node Node handle.
 /// @param job Job name, 1 to 1024 bytes. Jobs and locks have separate namespaces.
 /// @param tick_ms Scheduled time of the tick in Unix ms. All callers must pass the same value,
-///   whatever their clocks show. At most a day ahead of this node's clock.
+///   whatever their clocks show. At most a day ahead of this node's clock. The tick and that
+///   clock must not both be over five minutes ahead of the cluster's clock.
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_EXISTS if this tick or a later one is already claimed, with that claim's

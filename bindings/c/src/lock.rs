@@ -330,8 +330,8 @@ pub unsafe extern "C" fn tenure_session_release(
 
 /// Gives up a manually renewed grant now, but keeps its lock from others for `delay_ms`. If the
 /// process ends sooner, the lock expires just after that time, or earlier with its session. Until
-/// then, tenure_session_renew() takes the grant back, and tenure_session_release() frees it. A
-/// nested acquisition is only undone.
+/// then, tenure_session_release() frees it, and it cannot be renewed. A nested acquisition is only
+/// undone.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.

@@ -97,7 +97,7 @@ pub struct tenure_lock_service {
         ) -> i32,
     >,
     /// Required. Releases the lock. Returns #TENURE_ERR_NOT_HOLDER, with no effect, if `token` is
-    /// not the current grant.
+    /// not the current grant. A failed release is retried only with #TENURE_LOCK_SERVICE_FENCING.
     pub release: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,

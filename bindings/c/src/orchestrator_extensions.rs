@@ -1,5 +1,5 @@
 //! Extensions of the orchestrator: budgets, backfills, preconditions and topologies, and the
-//! progress, checkpoints and pace of a task.
+//! note, failure, progress, checkpoints and pace of a task.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -17,7 +17,7 @@ use crate::orchestrator::{
     JSON_MAX, NAME_MAX, OrchestratorObject, expected_revision, schedule_id, tenure_orchestrator,
 };
 use crate::owned::TextOut;
-use crate::task::{TaskObject, on_task, stop_to_c, tenure_task};
+use crate::task::{TEXT_MAX, TaskObject, on_task, stop_to_c, tenure_task};
 
 const CHECKPOINT_MAX: usize = 64 << 10;
 
@@ -106,6 +106,50 @@ pub unsafe extern "C" fn tenure_orchestrator_backfill(
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(runs.len() as u64) };
         Ok(())
+    })
+}
+
+/// Sets the task's note in the record of the run, in place of any earlier one.
+///
+/// @param task Task handle.
+/// @param note The note, at most 4096 bytes. The first 256 are kept.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_task_note(
+    task: tenure_task,
+    note: tenure_bytes,
+    err: ErrorOut,
+) -> i32 {
+    guard_on(task.id, err, |t: &TaskObject| {
+        // SAFETY: guaranteed by the caller.
+        t.context.note(unsafe { text(note, "note", TEXT_MAX)? });
+        Ok(())
+    })
+}
+
+/// Returns the failure that a schedule's `on_failure` task is to deliver, as JSON. It is a record
+/// of tenure_orchestrator_history(), with the further fields `schedule`, `failures` and `targets`.
+/// For any other task, it is `null`.
+///
+/// @param task Task handle.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_task_failure(
+    task: tenure_task,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: ErrorOut,
+) -> i32 {
+    guard_on(task.id, err, |t: &TaskObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(t.context.failure_json().as_bytes()) }
     })
 }
 

@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use tenure::base::{Error, Result};
+use tenure::ledger::check_count;
+use tenure::ledger::schedules::TASKS_MAX;
 use tenure::orchestrator::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
     Schedule, Task, TaskDependency, TimeWindow, WindowClosePolicy,
 };
 
-use crate::args::{array, options, out_of_range, reserved, text};
+use crate::args::{array, options, out_of_range, reserved, text, too_long};
 use crate::base::{tenure_bytes, tenure_pair};
 
 /// Size of `tenure_schedule` in its first release.
@@ -256,9 +258,13 @@ pub struct tenure_schedule {
     pub disabled: bool,
     /// Must be 0.
     pub reserved: [u8; 5],
+    /// The task that runs when a run ends without success, or a tick is missed; NULL for none. Its
+    /// handler calls tenure_task_failure().
+    pub on_failure: *const tenure_task_spec,
 }
 
-/// Longest string that is read, in bytes. The Rust API enforces tighter limits.
+/// Most bytes that are read of a string, or of a list of strings. The Rust API enforces tighter
+/// limits.
 const STRING_MAX: usize = 1 << 20;
 
 /// # Safety
@@ -266,6 +272,14 @@ const STRING_MAX: usize = 1 << 20;
 pub(crate) unsafe fn string_from_c(input: tenure_bytes, name: &str) -> Result<String> {
     // SAFETY: guaranteed by the caller.
     unsafe { text(input, name, STRING_MAX) }.map(str::to_owned)
+}
+
+/// Checks the size of a list before any of it is copied.
+fn check_total(name: &str, strings: impl Iterator<Item = tenure_bytes>) -> Result<()> {
+    match strings.map(|string| string.len).fold(0, usize::saturating_add) {
+        ..=STRING_MAX => Ok(()),
+        total => Err(too_long(name, total, STRING_MAX)),
+    }
 }
 
 /// # Safety
@@ -276,7 +290,10 @@ pub(crate) unsafe fn strings_from_c(
     name: &str,
 ) -> Result<Vec<String>> {
     // SAFETY: guaranteed by the caller.
-    unsafe { array(first, count, name)?.iter().map(|item| string_from_c(*item, name)).collect() }
+    let items = unsafe { array(first, count, name)? };
+    check_total(name, items.iter().copied())?;
+    // SAFETY: guaranteed by the caller.
+    items.iter().map(|item| unsafe { string_from_c(*item, name) }).collect()
 }
 
 /// # Safety
@@ -288,6 +305,7 @@ pub(crate) unsafe fn map_from_c(
 ) -> Result<BTreeMap<String, String>> {
     // SAFETY: guaranteed by the caller.
     let pairs = unsafe { array(first, count, name)? };
+    check_total(name, pairs.iter().flat_map(|pair| [pair.name, pair.value]))?;
     let mut map = BTreeMap::new();
     for pair in pairs {
         // SAFETY: guaranteed by the caller.
@@ -362,13 +380,13 @@ unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
                 allow_failure: d.allow_failure,
             })
         };
+        check_count("after", t.after_count, TASKS_MAX)?;
+        let after = array(t.after, t.after_count, "after")?;
+        check_total("after", after.iter().map(|dependency| dependency.task))?;
         Ok(Task {
             name: string_from_c(t.name, "task name")?,
             kind: string_from_c(t.kind, "task kind")?,
-            after: array(t.after, t.after_count, "after")?
-                .iter()
-                .map(dependency)
-                .collect::<Result<_>>()?,
+            after: after.iter().map(dependency).collect::<Result<_>>()?,
             retry: RetryPolicy {
                 max: t.retry_max,
                 base_ms: t.retry_base_ms,
@@ -465,7 +483,9 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
             .ok_or_else(|| Error::invalid("schedule", "is NULL"))?;
         reserved("schedule", &s.reserved.map(u64::from))?;
         let zone = string_from_c(s.zone, "zone")?;
+        check_count("tasks", s.task_count, TASKS_MAX)?;
         let tasks = array(s.tasks, s.task_count, "tasks")?.iter().map(|task| task_from_c(task));
+        let on_failure = array(s.on_failure, usize::from(!s.on_failure.is_null()), "on_failure")?;
         Ok(Schedule {
             id: string_from_c(s.id, "id")?,
             cron: string_from_c(s.cron, "cron")?,
@@ -496,6 +516,7 @@ pub(crate) unsafe fn schedule_from_c(input: *const tenure_schedule) -> Result<Sc
             enabled: !s.disabled,
             params: string_from_c(s.params, "params")?,
             attributes: map_from_c(s.attributes, s.attribute_count, "attributes")?,
+            on_failure: on_failure.first().map(|task| task_from_c(task)).transpose()?,
             ..policies_from_c(&s)?
         })
     }

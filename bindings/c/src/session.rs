@@ -61,7 +61,8 @@ pub unsafe extern "C" fn tenure_node_session(
     })
 }
 
-/// Opens an additional session, which the library renews.
+/// Opens an additional session, which the library renews. If the cluster does not respond, the call
+/// succeeds after the request timeout, and the session opens when the cluster is back.
 ///
 /// @param node Node handle.
 /// @param name Holder name that other nodes see: 1 to 64 printable ASCII characters.

@@ -23,6 +23,7 @@ mod host_calls;
 mod host_request;
 mod inbox;
 mod json;
+mod listing;
 mod lock;
 mod log;
 mod loop_inbox;
@@ -103,7 +104,7 @@ mod _core {
     #[pymodule_export]
     use super::{
         client_options, client_settings, inbox_close, inbox_mark, inbox_reset, inbox_take,
-        log_push, log_take, run_command, set_log_level, settings, version,
+        item_limits, log_push, log_take, run_command, set_log_level, settings, version,
     };
 
     use super::*;
@@ -133,6 +134,26 @@ fn run_command(arguments: Vec<OsString>) -> u8 {
 #[pyfunction]
 fn settings() -> Vec<(&'static str, &'static str, &'static str)> {
     SETTINGS.iter().map(|s| (s.name, s.default, s.description)).collect()
+}
+
+/// Returns the most items that each iterable argument may have, by the argument's name.
+#[pyfunction]
+fn item_limits() -> Vec<(&'static str, usize)> {
+    use tenure::ledger::{KEYS_MAX, catalog, replication, schedules};
+    let of_members = ["addresses", "connect", "peers", "seeds"];
+    let mut limits = vec![
+        ("after", schedules::TASKS_MAX),
+        ("blackouts", schedules::WINDOWS_MAX),
+        ("decommission", replication::NODES_MAX),
+        ("keys", KEYS_MAX),
+        ("kinds", catalog::HOST_KINDS_MAX),
+        ("nodes", replication::COMMAND_NODES_MAX),
+        ("replicas", replication::REPLICAS_MAX),
+        ("tasks", schedules::TASKS_MAX),
+        ("windows", schedules::WINDOWS_MAX),
+    ];
+    limits.extend(of_members.map(|name| (name, tenure::node::MEMBERS_MAX)));
+    limits
 }
 
 /// Returns the settings that a client takes from a file.

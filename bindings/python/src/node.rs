@@ -23,10 +23,11 @@ use crate::groups::{Groups, Servers};
 use crate::host::ShardPlug;
 use crate::inbox::{self, InboxItem};
 use crate::json::to_json;
+use crate::listing::lock_infos;
 use crate::orchestrator::Orchestrator;
 use crate::plug::Plug;
 use crate::replica::Replica;
-use crate::session::{HolderFields, Session, holder_fields};
+use crate::session::Session;
 use crate::shards::Shards;
 use crate::statements::Statements;
 use crate::watch::{GroupWatch, PeerWatch, Watch};
@@ -331,22 +332,27 @@ impl Node {
         Ok(self.call(py, |n| n.job_ticks(prefix, usize::MAX))?.into_iter().map(fields).collect())
     }
 
-    /// Returns one page of the locks whose keys start with `prefix`, as keys and holder fields.
+    /// Returns one page of the locks whose keys start with `prefix`.
     fn locks<'py>(
         &self,
         py: Python<'py>,
         prefix: &Bound<'py, PyAny>,
         after: Option<&Bound<'py, PyAny>>,
         limit: usize,
-    ) -> PyResult<Vec<(Bound<'py, PyBytes>, Vec<HolderFields<'py>>)>> {
+        holders: &Bound<'py, PyAny>,
+    ) -> PyResult<Vec<Bound<'py, PyAny>>> {
         let prefix = args::bytes("prefix", prefix)?;
         let after = after.map(args::key).transpose()?;
-        let locks = self.call(py, |n| n.locks_after(prefix, after.as_ref(), limit))?;
-        let row = |info: node::LockInfo| {
-            let holders = info.holders.into_iter().map(|h| holder_fields(py, h)).collect();
-            (PyBytes::new(py, info.key.as_bytes()), holders)
-        };
-        Ok(locks.into_iter().map(row).collect())
+        lock_infos(holders, self.call(py, |n| n.locks_after(prefix, after.as_ref(), limit))?)
+    }
+
+    fn session_processes(
+        &self,
+        py: Python<'_>,
+        sessions: Vec<u64>,
+    ) -> PyResult<Vec<Option<String>>> {
+        let sessions = Vec::from_iter(sessions.into_iter().map(SessionId));
+        self.call(py, |n| Ok(n.session_processes(&sessions)))
     }
 
     /// Watches one key or, if `prefix` is true, all keys that start with `name`.

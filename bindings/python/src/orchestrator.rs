@@ -345,6 +345,15 @@ impl Task {
         self.call(py, |t| t.save_checkpoint(data))
     }
 
+    #[getter]
+    fn failure(&self) -> String {
+        self.inner.failure_json()
+    }
+
+    fn note(&self, text: HostText) {
+        self.inner.note(&text.0);
+    }
+
     /// Reports the progress of the run, 0 to 1.
     fn progress(&self, done: f64) {
         self.inner.progress(done);

@@ -262,15 +262,22 @@ impl Session {
         self.call(py, node::Session::release_all)
     }
 
+    /// Reads the highest token that `force_release` or `revoke` should affect.
+    fn eviction_bound(&self, py: Python<'_>, key: &Bound<'_, PyAny>) -> PyResult<Option<u64>> {
+        let name = args::bytes("key", key)?;
+        Ok(self.call(py, |s| s.eviction_bound(name))?.map(|token| token.0))
+    }
+
     /// Forcibly releases a lock. Returns false if it was free.
     fn force_release(
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
+        bound: Option<u64>,
         delay: &Bound<'_, PyAny>,
     ) -> PyResult<bool> {
         let (name, delay) = (args::bytes("key", key)?, args::duration("delay", delay)?);
-        self.call(py, |s| s.force_release(name, delay))
+        self.call(py, |s| s.force_release_up_to(name, bound.map(Token), delay))
     }
 
     /// Requests that the holders release a lock. Returns the number of holders notified.
@@ -278,6 +285,7 @@ impl Session {
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
+        bound: Option<u64>,
         reason: &Bound<'_, PyAny>,
         force_after: &Bound<'_, PyAny>,
         token: Option<u64>,
@@ -288,7 +296,9 @@ impl Session {
         } else {
             Some(args::duration("force_after", force_after)?)
         };
-        self.call(py, |s| s.revoke(name, token.map(Token), reason, force_after))
+        self.call(py, |s| {
+            s.revoke_up_to(name, bound.map(Token), token.map(Token), reason, force_after)
+        })
     }
 
     /// Replaces the metadata of a grant.

@@ -89,6 +89,8 @@ SCHEDULE_FIELDS = """\
 - ``priority``: 0 to 255. A run with a higher priority starts first.
 - ``max_parallel_tasks``: maximum concurrent tasks of a run. Default 1.
 - ``halt_on_failure``: stops the run when a task fails. Default ``False``.
+- ``on_failure``: the task that runs when a run ends without success, or a tick is missed: a
+  kind, or a dict as in ``tasks``. Its handler reads ``task.failure``.
 - ``lease``: TTL of a run's lease. Default 15 s.
 - ``grace``: time that a handler has to stop, unless its lease has ended. Default 30 s.
 - ``max_runtime``: time limit of a run. Default: none.

@@ -18,7 +18,8 @@ class NodeOptions(TypedDict, total=False):
 
     acl_file: Path | None
     """File that contains this member's ACL for clients. It applies only while the cluster has no
-    ACL of its own (`tenure acl set`).
+    ACL of its own (`tenure acl set`). A member without it uses the file that the cluster has
+    recorded.
     """
     advertise: str | None
     """Address that other members use to reach this member. Defaults to this node's entry in
@@ -116,8 +117,8 @@ class NodeOptions(TypedDict, total=False):
     first_token: int | None
     """For disaster recovery: the last known fencing token of a cluster that has lost all its
     data directories. The newly bootstrapped cluster issues tokens from this value plus
-    4294967296 (2^32), so that fenced resources accept the new tokens. 0 means there was no
-    previous cluster. Must be the same on all initial members.
+    4294967296 (2^32), or from the Unix time in microseconds if that is higher. Must be the
+    same on all initial members.
     """
     gate_drain_budget: Duration | None
     """How long before lease expiry the gate starts to reject new writes, so that in-flight
@@ -128,8 +129,7 @@ class NodeOptions(TypedDict, total=False):
     """Maximum epoch increase in one heartbeat from a controller (your own service that sends
     leases to gates). A larger increase is rejected with an error. Keep this setting above
     549755813888 (2^39), because `tenure recover` can raise epochs by that much. The limit
-    does not apply to epochs from 2^50 to 2^53, which a cluster issues after `tenure snapshot
-    restore`.
+    does not apply to epochs from 2^50 to 2^53, which a cluster derives from the clock.
     """
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
     """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
@@ -287,7 +287,7 @@ class NodeOptions(TypedDict, total=False):
     """
     service_poll: Duration | None
     """Interval between acquisition attempts, with 25% jitter, for an external lock service that
-    cannot block until a lock is free.
+    cannot block until a lock is free. A failed release is repeated at this interval too.
     """
     service_poll_ms: int | None
     service_unfenced_gates: bool | None
@@ -347,8 +347,7 @@ class GateOptions(TypedDict, total=False):
     """Maximum epoch increase in one heartbeat from a controller (your own service that sends
     leases to gates). A larger increase is rejected with an error. Keep this setting above
     549755813888 (2^39), because `tenure recover` can raise epochs by that much. The limit
-    does not apply to epochs from 2^50 to 2^53, which a cluster issues after `tenure snapshot
-    restore`.
+    does not apply to epochs from 2^50 to 2^53, which a cluster derives from the clock.
     """
     on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with

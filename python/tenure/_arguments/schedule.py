@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone, tzinfo
 from typing import Any, Literal, TypedDict, Union
 
+from tenure._arguments.items import read_items
 from tenure._arguments.settings import milliseconds, unique_fields
 from tenure.errors import InvalidArgumentError
 from tenure.types import Duration
@@ -50,6 +51,7 @@ class ScheduleFields(TypedDict, total=False):
     priority: int | None
     max_parallel_tasks: int | None
     halt_on_failure: bool | None
+    on_failure: str | Mapping[str, Any] | None
     lease: Duration | None
     grace: Duration | None
     max_runtime: Duration | None
@@ -127,7 +129,7 @@ def _window(argument: str, value: Any) -> dict[str, Any]:
 def _windows(argument: str, value: Any) -> list[dict[str, Any]]:
     if isinstance(value, tuple) and value and isinstance(value[0], str):
         raise InvalidArgumentError(f"{argument}: expected a list of windows: [{value!r:.128}]")
-    return [_window(argument, window) for window in value]
+    return [_window(argument, window) for window in read_items(argument, value)]
 
 
 def _zone(zone: tzinfo) -> str:
@@ -160,6 +162,8 @@ def _field(name: str, value: Any) -> tuple[str, Any]:
         return f"{name}_ms", duration
     if name in ("windows", "blackouts"):
         return name, _windows(name, value)
+    if name == "on_failure":
+        return name, _task(value, name)
     if name == "anchor":
         return "anchor_ms", to_unix_ms(name, value)
     if name == "zone" and isinstance(value, tzinfo):
@@ -186,24 +190,27 @@ def _task_field(name: str, value: Any) -> tuple[str, Any]:
     if name == "retry":
         return name, _retry(value)
     if name == "after":
-        entries = [value] if isinstance(value, (str, Mapping)) else value
+        entries = [value] if isinstance(value, (str, Mapping)) else read_items(name, value)
         return name, [{"task": entry} if isinstance(entry, str) else entry for entry in entries]
     if name in ("max_runtime", "params"):
         return _field(name, value)
     return name, value
 
 
-def _task(task: str | Mapping[str, Any]) -> dict[str, Any]:
+def _task(task: str | Mapping[str, Any], argument: str = "tasks") -> dict[str, Any]:
     if isinstance(task, str):
         return {"kind": task}
     if not isinstance(task, Mapping):
-        raise InvalidArgumentError(f'tasks: {task!r:.128} is not a kind, or a dict with a "kind"')
+        raise InvalidArgumentError(
+            f'{argument}: {task!r:.128} is not a kind, or a dict with a "kind"'
+        )
     return unique_fields(_task_field(*item) for item in task.items() if item[1] is not None)
 
 
 def fields(schedule_id: str, tasks: Any, options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the JSON fields of a schedule. ``None`` selects a field's default."""
-    entries = [tasks] if isinstance(tasks, (str, Mapping)) or callable(tasks) else list(tasks)
+    is_single = isinstance(tasks, (str, Mapping)) or callable(tasks)
+    entries = [tasks] if is_single else read_items("tasks", tasks)
     specs = [_task(task) for task in entries]
     if "retry" in options:
         raise InvalidArgumentError('retry: belongs to a task, as in {"kind": "vacuum", "retry": 3}')

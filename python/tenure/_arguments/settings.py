@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Any
 
 from tenure import _core
+from tenure._arguments.items import read_items
 from tenure._arguments.options import GateOptions, GroupOptions, NodeOptions
 from tenure.errors import InvalidArgumentError, UnknownOptionError
 
@@ -64,7 +65,9 @@ def _text(name: str, value: Any) -> str:
 
 def _addresses(name: str, value: Mapping[Any, Any] | Iterable[Any]) -> str:
     """Formats a list of addresses, or a name-to-address mapping, as a comma-separated string."""
-    parts = [f"{k}={v}" for k, v in value.items()] if isinstance(value, Mapping) else list(value)
+    parts = read_items(name, value)
+    if isinstance(value, Mapping):
+        parts = [f"{node}={value[node]}" for node in parts]
     for part in parts:
         if not isinstance(part, str):
             raise TypeError(f"{name}: expected addresses, not {type(part).__name__}")
@@ -144,6 +147,6 @@ def _convert(
     return result
 
 
-def node_names(nodes: str | Iterable[str]) -> list[str]:
+def node_names(argument: str, nodes: str | Iterable[str]) -> list[str]:
     """Converts one node name, or several, to a list."""
-    return [nodes] if isinstance(nodes, str) else list(nodes)
+    return [nodes] if isinstance(nodes, str) else read_items(argument, nodes)

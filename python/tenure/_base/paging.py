@@ -38,7 +38,8 @@ class Listing(Iterator[T]):
         return bool(self._items)
 
     def __next__(self) -> T:
-        if not self:
+        # The first test spares most items a call of `__bool__`.
+        if not self._items and not self:
             raise StopIteration
         return self._items.popleft()
 

@@ -24,6 +24,7 @@ from tenure._base.deferred import call, check_function
 from tenure._base.noncopyable import NonCopyable, public_name
 from tenure._core import not_held, releasing
 from tenure._locks import waiting
+from tenure._locks.holders import Holders
 from tenure._runtime.inbox import inbox
 from tenure._runtime.log import log
 from tenure._runtime.threads import Flag, seconds
@@ -39,6 +40,7 @@ class BaseNode(NonCopyable):
     """The state of a :class:`tenure.Node` that its sessions and grants use."""
 
     _open: _core.Node
+    _holders: Holders
     _closed: bool
     _closing: bool
     _pid: int

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Generic, ParamSpec, TypeVar
 
 from tenure import _core
 from tenure._arguments.help import LOCK_OPTIONS, with_options
+from tenure._arguments.items import read_items
 from tenure._base.deferred import check_function, check_result
 from tenure._base.noncopyable import NonCopyable, public_name
 from tenure._base.typing import Unpack
@@ -110,7 +111,7 @@ class Locks(GrantOwner):
         """
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected an iterable of keys, not a single key")
-        names = list(keys)
+        names = read_items("keys", keys)
         grants = Grants(Grant(self, key, ttl, options) for key in names)
         owner_id = grants[0]._owner_id if grants else 0
         try:
@@ -161,7 +162,7 @@ class Locks(GrantOwner):
         linearizable.
         """
         fields = self._core.holder(key)
-        return None if fields is None else Holder(*fields)
+        return None if fields is None else self._node._holders.build([fields])[0]
 
     def holder_local(self, key: Key) -> LocalHolder:
         """Returns the holder of the lock from this node's local state, without sending a request.
@@ -178,7 +179,7 @@ class Locks(GrantOwner):
         """
         holders, waiters, delay = self._core.contenders(key)
         return Contenders(
-            tuple(Holder(*h) for h in holders), tuple(Waiter(*w) for w in waiters), delay
+            tuple(self._node._holders.build(holders)), tuple(Waiter(*w) for w in waiters), delay
         )
 
     def watch(self, key: Key) -> Watch:
@@ -202,7 +203,8 @@ class Locks(GrantOwner):
         A gate's lease is not reassigned until its holder confirms that the gate is closed, or until
         the lease expires.
         """
-        return self._core.revoke(key, reason, force_after, token)
+        bound = self._core.eviction_bound(key) if token is None else None
+        return self._core.revoke(key, bound, reason, force_after, token)
 
     @property
     def secret(self) -> bytes:
@@ -244,7 +246,7 @@ class Locks(GrantOwner):
         A gate's lease is not reassigned until its holder confirms that the gate is closed, or until
         the lease expires.
         """
-        return self._core.force_release(key, delay)
+        return self._core.force_release(key, self._core.eviction_bound(key), delay)
 
 
 def adopt(kind: type[G], owner: GrantOwner, user: int, key: Key, token: int) -> G:

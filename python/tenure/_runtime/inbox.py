@@ -272,10 +272,12 @@ def _at_exit() -> None:
     # Closing the nodes raises ClosedError in daemon threads that are waiting for a lock or
     # campaigning. That is expected at exit, so do not print tracebacks.
     threading.excepthook = _ignore_closed_error(threading.excepthook)
-    # Look up `_current` only now, because a forked child replaces it.
-    _current.close()
-    for close in _final_hooks:
-        close()
+    # Each hook runs even if Ctrl-C interrupts an earlier one.
+    with contextlib.ExitStack() as hooks:
+        for close in reversed(_final_hooks):
+            hooks.callback(close)
+        # Look up `_current` only now, because a forked child replaces it.
+        _current.close()
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)

@@ -27,7 +27,7 @@ from tenure._locks.grant import BaseGrant
 from tenure._locks.grant import Lost as _Lost
 from tenure._runtime.log import log
 from tenure._runtime.threads import seconds, start
-from tenure.aio._threads import current_task_owner, to_thread, wait_for_event
+from tenure.aio._threads import current_task_owner, wait_for_event, write_in_thread
 from tenure.enums import LossReason
 from tenure.errors import Error
 from tenure.types import Duration, Key
@@ -177,7 +177,8 @@ class Grant(BaseGrant):
         new_ttl = self._ttl if ttl is None else ttl
         with self._operation("renew"):
             if self._owner._node._may_block:
-                return await to_thread(core.renew, self._key, self._token, new_ttl)
+                target = (core, self._token)
+                return await write_in_thread(target, core.renew, self._key, self._token, new_ttl)
             return core.renew(self._key, self._token, new_ttl)
 
     async def annotate(self, metadata: Key) -> None:
@@ -188,7 +189,8 @@ class Grant(BaseGrant):
         core = self._owner._core
         with self._operation("annotate"):
             if self._owner._node._may_block:
-                await to_thread(core.annotate, self._key, self._token, metadata)
+                target = (core, self._token)
+                await write_in_thread(target, core.annotate, self._key, self._token, metadata)
             else:
                 core.annotate(self._key, self._token, metadata)
 

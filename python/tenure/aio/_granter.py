@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Self
 from tenure._locks.heartbeat_loop import HeartbeatLoop
-from tenure.aio._threads import to_thread, wait_for_event
+from tenure.aio._threads import to_thread, wait_for_event, write_in_thread
 from tenure.granter import Granter as _SyncGranter
 from tenure.granter import IssuedLease, LeaseGrant
 from tenure.types import Duration, Key
@@ -49,7 +49,8 @@ class Granter(NonCopyable):
 
         See :meth:`tenure.Granter.promote`.
         """
-        return await to_thread(self._sync.promote, key, holder, epoch)
+        target = (self._sync, repr(key))
+        return await write_in_thread(target, self._sync.promote, key, holder, epoch)
 
     async def heartbeat(self, key: Key, *, ttl: Duration, nonce: int | None) -> LeaseGrant:
         """Renews the lease ``key`` for ``ttl``, and returns the grant to send to its holder.

@@ -11,7 +11,7 @@ from tenure._arguments.help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, wit
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Unpack
 from tenure.aio._grant import on_loop
-from tenure.aio._threads import to_thread
+from tenure.aio._threads import to_thread, write_in_thread
 from tenure.aio._watch import BaseWatch
 from tenure.groups import (
     AlterableGroupOptions,
@@ -41,7 +41,7 @@ class GroupWatch(BaseWatch[list[GroupChange]]):
 class Groups(NonCopyable):
     """The cluster's replica groups, from ``node.groups``.
 
-    Cancelling a call does not cancel its operation. See :mod:`tenure.groups`.
+    A call that is cancelled may still take effect. See :mod:`tenure.groups`.
 
     Experimental: except for :meth:`watch`, this API may change in any release.
     """
@@ -81,7 +81,8 @@ class Groups(NonCopyable):
 
         See :meth:`tenure.groups.Groups.create`.
         """
-        await to_thread(
+        await write_in_thread(
+            (self._sync._node, repr(group)),
             self._sync.create,
             group,
             replicas,
@@ -96,14 +97,14 @@ class Groups(NonCopyable):
 
         See :meth:`tenure.groups.Groups.alter`.
         """
-        await to_thread(self._sync.alter, group, **settings)
+        await write_in_thread((self._sync._node, repr(group)), self._sync.alter, group, **settings)
 
     async def drop(self, group: str, *, force: bool = False) -> None:
         """Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
 
         See :meth:`tenure.groups.Groups.drop`.
         """
-        await to_thread(self._sync.drop, group, force=force)
+        await write_in_thread((self._sync._node, repr(group)), self._sync.drop, group, force=force)
 
     async def add(
         self, group: str, node: str, *, replaces: str | None = None, force: bool = False
@@ -160,11 +161,11 @@ class Groups(NonCopyable):
 
         See :meth:`tenure.groups.Groups.pause`.
         """
-        await to_thread(self._sync.pause, group)
+        await write_in_thread((self._sync._node, repr(group)), self._sync.pause, group)
 
     async def resume(self, group: str) -> None:
         """Resumes a group's automatic failover and repair. Does nothing unless it is paused."""
-        await to_thread(self._sync.resume, group)
+        await write_in_thread((self._sync._node, repr(group)), self._sync.resume, group)
 
     async def confirm(self) -> None:
         """After a forced recovery, confirms and unfreezes the replication table."""
@@ -186,7 +187,7 @@ class Groups(NonCopyable):
 class Servers(NonCopyable):
     """The servers that store replicas, from ``node.servers``.
 
-    Cancelling a call does not cancel its operation. See :mod:`tenure.groups`.
+    A call that is cancelled may still take effect. See :mod:`tenure.groups`.
 
     Experimental: this API may change in any release.
     """
@@ -199,18 +200,18 @@ class Servers(NonCopyable):
 
         See :meth:`tenure.groups.Servers.evacuate`.
         """
-        await to_thread(self._sync.evacuate, node)
+        await write_in_thread(self._sync._node, self._sync.evacuate, node)
 
     async def restore(self, node: str) -> None:
         """Returns an evacuated or decommissioned server to service."""
-        await to_thread(self._sync.restore, node)
+        await write_in_thread(self._sync._node, self._sync.restore, node)
 
     async def decommission(self, nodes: str | Iterable[str]) -> None:
         """Starts moving all replicas off servers. Call :meth:`wait` before stopping each.
 
         See :meth:`tenure.groups.Servers.decommission`.
         """
-        await to_thread(self._sync.decommission, nodes)
+        await write_in_thread(self._sync._node, self._sync.decommission, nodes)
 
     async def wait(self, node: str, *, timeout: Duration | None = None) -> None:
         """Waits until the evacuation or decommission of a server is complete.

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, ParamSpec, TypeVar
 
 from tenure._arguments.help import LOCK_OPTIONS, with_options
+from tenure._arguments.items import read_items
 from tenure._arguments.settings import milliseconds
 from tenure._base.noncopyable import NonCopyable
 from tenure._base.typing import Unpack
@@ -130,7 +131,8 @@ class Locks(NonCopyable):
         if isinstance(keys, (str, bytes)):
             raise TypeError("keys: expected an iterable of keys, not a single key")
         user = current_task_owner()
-        grants = Grants(Grant(self._sync, key, ttl, options, user) for key in keys)
+        names = read_items("keys", keys)
+        grants = Grants(Grant(self._sync, key, ttl, options, user) for key in names)
         if not grants:
             raise InvalidArgumentError("keys: must not be empty")
         await self._acquire_all(grants, timeout)
@@ -203,7 +205,9 @@ class Locks(NonCopyable):
 
         See :meth:`tenure.Node.revoke`.
         """
-        return await self._run(self._sync.revoke, key, reason, force_after, token)
+        core = self._sync._core
+        bound = await self._run(core.eviction_bound, key) if token is None else None
+        return await self._run(core.revoke, key, bound, reason, force_after, token)
 
     @property
     def secret(self) -> bytes:
@@ -237,7 +241,10 @@ class Locks(NonCopyable):
 
         See :meth:`tenure.Node.force_release`.
         """
-        return await self._run(self._sync.force_release, key, delay)
+        # A worker thread outlives a cancellation. If it read the bound itself, it could evict a
+        # holder that has come since.
+        bound = await self._run(self._sync._core.eviction_bound, key)
+        return await self._run(self._sync._core.force_release, key, bound, delay)
 
 
 class Lock(BaseLock[Grant]):

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import functools
 import inspect
-from collections.abc import AsyncIterator, Callable, Mapping
+import os
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
@@ -25,7 +27,8 @@ from tenure._base.noncopyable import NonCopyable
 from tenure._base.paging import iterate_async
 from tenure._base.typing import Self, Unpack
 from tenure._locks.shutdown import CLOSE_TIMEOUT_S
-from tenure.aio._threads import await_on, awaited_on, running_loop, to_thread
+from tenure._runtime.program import supervise
+from tenure.aio._threads import await_on, awaited_on, running_loop, to_thread, write_in_thread
 from tenure.node import Node
 from tenure.orchestrator import Orchestrator as _SyncOrchestrator
 from tenure.orchestrator import Task as _SyncTask
@@ -97,6 +100,23 @@ class Task(_SyncTask):
             await self._sleep(seconds)
         return not self.cancelled
 
+    @_blocking_elsewhere
+    async def run_program(  # type: ignore[override]
+        self,
+        argv: Sequence[str | os.PathLike[str]],
+        *,
+        cwd: str | os.PathLike[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        report_stderr: bool = False,
+    ) -> None:
+        """Runs a program in a process group of its own, and waits for it and its descendants.
+
+        Cancelling the call kills them. See :meth:`tenure.orchestrator.Task.run_program`.
+        """
+        with contextlib.closing(supervise(self._core, argv, cwd, env, report_stderr)) as pauses:
+            for seconds in pauses:
+                await asyncio.sleep(seconds)
+
     async def _sleep(self, seconds: float) -> None:
         # Waiting on a worker thread would let many handlers fill the pool, which `close` needs too.
         loop = asyncio.get_running_loop()
@@ -150,6 +170,11 @@ class Orchestrator(NonCopyable):
     async def _run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         if self._may_block:
             return await to_thread(call, *args, **kwargs)
+        return call(*args, **kwargs)
+
+    async def _write(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        if self._may_block:
+            return await write_in_thread(self._sync, call, *args, **kwargs)
         return call(*args, **kwargs)
 
     @overload
@@ -213,7 +238,7 @@ class Orchestrator(NonCopyable):
 
         See :meth:`tenure.orchestrator.Orchestrator.schedule`.
         """
-        return await self._run(
+        return await self._write(
             lambda: self._sync.schedule(schedule_id, tasks, expected=expected, **fields)
         )
 
@@ -224,7 +249,7 @@ class Orchestrator(NonCopyable):
 
         Experimental: this API may change in any release.
         """
-        return await self._run(self._sync.put_themis, entry, expected)
+        return await self._write(self._sync.put_themis, entry, expected)
 
     async def get_themis(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule in ThemisDB's JSON format.
@@ -242,7 +267,7 @@ class Orchestrator(NonCopyable):
 
         Experimental: this API may change in any release.
         """
-        return await self._run(lambda: self._sync.patch_themis(schedule_id, **fields))
+        return await self._write(lambda: self._sync.patch_themis(schedule_id, **fields))
 
     async def get(self, schedule_id: str) -> dict[str, Any]:
         """Returns a schedule with its definition, revision, watermarks and runs.
@@ -260,7 +285,7 @@ class Orchestrator(NonCopyable):
 
         See :meth:`tenure.orchestrator.Orchestrator.remove`.
         """
-        await self._run(self._sync.remove, schedule_id, expected)
+        await self._write(self._sync.remove, schedule_id, expected)
 
     async def run_now(
         self,
@@ -307,21 +332,21 @@ class Orchestrator(NonCopyable):
 
         See :meth:`tenure.orchestrator.Orchestrator.pause`.
         """
-        await self._run(self._sync.pause, schedule_id, note, until)
+        await self._write(self._sync.pause, schedule_id, note, until)
 
     async def resume(self, schedule_id: str | None = None) -> None:
         """Resumes a paused schedule. Its ``misfire`` policy decides whether missed ticks run.
 
         See :meth:`tenure.orchestrator.Orchestrator.resume`.
         """
-        await self._run(self._sync.resume, schedule_id)
+        await self._write(self._sync.resume, schedule_id)
 
     async def reset(self, schedule_id: str | None = None) -> None:
         """Reschedules the ticks that were processed too early because cluster time was ahead.
 
         See :meth:`tenure.orchestrator.Orchestrator.reset`.
         """
-        await self._run(self._sync.reset, schedule_id)
+        await self._write(self._sync.reset, schedule_id)
 
     async def set_distributed_lock(self, lock: LockService | Node | None) -> None:
         """Sets the lock that is held during each run on this node.
@@ -364,7 +389,7 @@ class Orchestrator(NonCopyable):
 
         Experimental: this API may change in any release.
         """
-        await self._run(self._sync.set_budget, name, limit)
+        await self._write(self._sync.set_budget, name, limit)
 
     async def health(self) -> dict[str, Any]:
         """Returns the health of scheduled maintenance.

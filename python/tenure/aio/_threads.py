@@ -9,19 +9,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import copy
 import functools
 import inspect
 import os
 import threading
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
 from tenure._base.deferred import call_awaitable
 from tenure._core import current_owner, next_owner
-from tenure.errors import Error
+from tenure.errors import Error, UnavailableError
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -30,12 +31,17 @@ _MAX_THREADS = 64
 _IDLE_TIMEOUT_S = 10.0
 
 
+_Job = tuple["Future[Any]", Callable[[], object]]
+
+
 class _Pool:
     """Daemon threads that start on demand and exit when idle."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._jobs: deque[tuple[Future[Any], Callable[[], object]]] = deque()
+        self._jobs: deque[_Job] = deque()
+        self._writes: dict[Hashable, deque[_Job]] = {}
+        """The writes that have not started, for each target that a thread is writing."""
         self._threads = 0
         self._idle = 0
 
@@ -49,6 +55,30 @@ class _Pool:
             self._changed.notify()
         return future
 
+    def submit_write(self, target: Hashable, call: Callable[[], T]) -> Future[T]:
+        """Like ``submit``, but starts ``call`` only after the earlier writes of ``target``."""
+        future: Future[T] = Future()
+        with self._changed:
+            if target not in self._writes:
+                self.submit(functools.partial(self._write, target))
+            self._writes.setdefault(target, deque()).append((future, call))
+        return future
+
+    def _write(self, target: Hashable) -> None:
+        while True:
+            with self._changed:
+                writes = self._writes[target]
+                if not writes:
+                    del self._writes[target]
+                    return
+                job, waiting = writes.popleft(), len(writes)
+            # In an outage, these writes would otherwise fail one by one, each after a timeout.
+            if isinstance(error := _run(*job), UnavailableError):
+                for _ in range(waiting):
+                    if (future := writes.popleft()[0]).set_running_or_notify_cancel():
+                        future.set_exception(copy.copy(error))
+            del job, error
+
     def _work(self) -> None:
         while self._run_next():
             pass
@@ -61,16 +91,25 @@ class _Pool:
             if not self._jobs:
                 self._threads -= 1
                 return False
-            future, call = self._jobs.popleft()
-        if future.set_running_or_notify_cancel():
-            try:
-                future.set_result(call())
-            except BaseException as error:
-                future.set_exception(error)
-                # The exception's traceback refers to this frame, which refers to the future that
-                # stores the exception. Break that reference cycle.
-                del future, call
+            job = self._jobs.popleft()
+        _run(*job)
+        # The traceback of a call's exception leads to this frame. Break that reference cycle.
+        del job
         return True
+
+
+def _run(future: Future[Any], call: Callable[[], object]) -> BaseException | None:
+    """Runs a job unless it was cancelled. Returns the exception that it has raised."""
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(call())
+        except BaseException as error:
+            future.set_exception(error)
+            # The exception's traceback refers to this frame, which refers to the future that
+            # stores the exception. Break that reference cycle.
+            del future, call
+            return error
+    return None
 
 
 _pool = _Pool()
@@ -88,6 +127,18 @@ async def to_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) 
     """Awaits a blocking call, which runs on a worker thread with the caller's ``contextvars``."""
     context, bound = contextvars.copy_context(), functools.partial(call, *args, **kwargs)
     return await asyncio.wrap_future(_pool.submit(lambda: context.run(bound)))
+
+
+async def write_in_thread(
+    target: Hashable, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+) -> T:
+    """Like ``to_thread``, for a call that replaces something of ``target``.
+
+    The core keeps the order in which writes reach it, but worker threads can overtake each other
+    on their way there, and the thread of a cancelled call keeps running.
+    """
+    context, bound = contextvars.copy_context(), functools.partial(call, *args, **kwargs)
+    return await asyncio.wrap_future(_pool.submit_write(target, lambda: context.run(bound)))
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

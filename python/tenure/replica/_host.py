@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from tenure import _core
+from tenure._arguments.items import read_items
 from tenure._arguments.settings import GROUP_NAMES, milliseconds, unique_fields
 from tenure._base.deferred import call, check_function
 from tenure._locks.grant import BaseNode
@@ -130,7 +131,7 @@ class HostRunner:
             )
         self._host = host
         self._logged: dict[str, str] = {}
-        self._modes = list(modes)
+        self._modes = read_items("modes", modes)
         self._node = node
         self._id = next(_host_ids)
         self._running: dict[int, tuple[int, Flag]] = {}

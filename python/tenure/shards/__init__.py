@@ -606,7 +606,9 @@ class Shards(NonCopyable):
         With ``balance``, the plan assumes that automatic balancing is on. With ``decommission``, it
         assumes that these servers are being decommissioned.
         """
-        plan: ShardPlan = json.loads(self._core.plan(balance, node_names(decommission)))
+        plan: ShardPlan = json.loads(
+            self._core.plan(balance, node_names("decommission", decommission))
+        )
         return plan
 
     def explain(self, subject: str | int | None = None) -> list[Explanation]:

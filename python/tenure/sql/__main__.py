@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 
 from tenure import Error, _core, sql
-
-_FILE_SETTINGS = ("secret_file", "tls_ca", "tls_cert", "tls_key", "tls_revoked")
-"""Client settings whose values are file paths."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -35,16 +31,17 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _settings(args: argparse.Namespace) -> dict[str, str]:
-    """Returns the client settings, with the same precedence as in the ``tenure`` command."""
+    """Returns the client settings, with the same precedence as in the ``tenure`` command.
+
+    The paths are absolute, because the PostgreSQL server has a different working directory.
+    """
     settings = _core.client_options(args.config, args.set, args.connect or None)
     if "connect" not in settings:
         raise ValueError(
             "cannot connect: no cluster address is configured; "
             "pass --connect HOST:PORT,... or set TENURE_CONNECT"
         )
-    # Make the paths absolute, because the PostgreSQL server has a different working directory.
-    paths = {name: os.path.realpath(settings[name]) for name in _FILE_SETTINGS if name in settings}
-    return settings | paths
+    return settings
 
 
 def main() -> None:

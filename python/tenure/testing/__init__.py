@@ -143,7 +143,7 @@ def _share_ledger(one: object, other: object) -> bool:
 
 def _force_release(owner: GrantOwner, key: Key, grants: list[BaseGrant]) -> None:
     events = [grant._lost_event() for grant in grants]
-    owner._core.force_release(key, 0)
+    owner._core.force_release(key, owner._core.eviction_bound(key), 0)
     _poll(
         lambda: all(lost.reason is not None or lost._released for lost in events),
         f"the loss of lock {key!r}",

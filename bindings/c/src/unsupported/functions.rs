@@ -61,6 +61,8 @@ unsupported!(tenure_orchestrator_handlers(Handle, Address, Address));
 unsupported!(tenure_orchestrator_schedule_json(Handle, Bytes, u64, Address));
 unsupported!(tenure_orchestrator_set_budget(Handle, Bytes, u32));
 unsupported!(tenure_orchestrator_backfill(Handle, Bytes, Bytes, i64, i64, Address));
+unsupported!(tenure_task_note(Handle, Bytes));
+unsupported!(tenure_task_failure(Handle, Address, Address));
 unsupported!(tenure_task_progress(Handle, u32));
 unsupported!(tenure_task_checkpoint(Handle, Address, Address));
 unsupported!(tenure_task_save_checkpoint(Handle, Bytes));
