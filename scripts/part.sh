@@ -185,8 +185,8 @@ case $1 in
     sweep 20 tests/python/elections/nemesis.py
     ;;
   engines)
-    setup etcd
-    make python
+    setup native etcd
+    make lib
     status=0
     for engine in ${ENGINES:-memory durable cluster etcd}; do
       sweep 1 tests/python/locks/engines.py "$engine" || status=1

@@ -135,7 +135,12 @@ for group in "$@"; do
       need_file /usr/share/java/postgresql.jar libpostgresql-jdbc-java
       pip_packages+=(asyncpg==0.32.0 pg8000==1.31.8 sqlalchemy==2.1.10)
       ;;
-    peers) need_command java default-jre-headless ;; # bench/cluster/peers.sh unpacks the servers.
+    openssl) need_file /usr/include/openssl/ssl.h libssl-dev ;;
+    peers) # bench/cluster/peers.sh unpacks the servers.
+      need_command ip iproute2
+      need_command java default-jre-headless
+      need_command openssl openssl
+      ;;
     *)
       echo "setup: unknown group '$group'" >&2
       exit 64

@@ -43,14 +43,17 @@ class Simulator:
 # Most defects were found by the first two, which get half of the time. The longest start first.
 SIMULATORS = {
     "groups": Simulator(
-        "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 18
+        "sim::replication::liveness::group_serves_although_servers_never_return", 8_000, 20
     ),
     "orchestrator": Simulator(
-        "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 11
+        "orchestrator::fault_injection::guarantees_hold_under_faults", 10_000, 12
     ),
     "deployment": Simulator("sim::deployment::tests::random_faults_leave_the_core_live", 12, 6),
     "lingering": Simulator(
         "sim::deployment::tests::random_lingering_faults_lose_no_more_than_claimed", 12, 3
+    ),
+    "rollbacks": Simulator(
+        "sim::deployment::tests::tokens::tokens_increase_after_an_unnoticed_rollback", 50, 1
     ),
     "maintenance": Simulator(
         "sim::deployment::tests::maintenance::random_operations_cost_nothing", 6, 3
@@ -73,6 +76,14 @@ SIMULATORS = {
     ),
     "catalog": Simulator("sim::catalog::hosts_use_at_most_two_adjacent_versions", 500),
     "jobs": Simulator("orchestrator::progress::due_job_starts_or_is_reported", 400, 2),
+    "acl": Simulator(
+        "sim::deployment::tests::missing_acl::"
+        "random_faults_open_no_cluster_in_which_a_file_is_missing",
+        12,
+    ),
+    "clocks": Simulator(
+        "sim::deployment::tests::wrong_clocks::job_runs_although_one_clock_is_hours_off", 12
+    ),
 }
 
 

@@ -225,6 +225,7 @@ impl Host {
             join_token: None,
             tokens_required: false,
             previous_last_token: 0,
+            is_temporary: false,
             params: Params {
                 expiry_batch_size: if world.short_logs {
                     1
@@ -348,7 +349,7 @@ async fn open(
     // that are meant for the log.
     let marks = if is_single_member { ClockMarkFile::open(&disk) } else { None };
     let engine = RaftEngine::open_simulated(
-        options,
+        (options, Arc::default()),
         (log, state, marks),
         clock.clone(),
         DiskSpace::default(),

@@ -10,12 +10,12 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::base::FeatureLevel;
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::sync::lock;
+use crate::base::{FeatureLevel, Token};
 use crate::ledger::tests::kinds::{Kinds, decisive_parts};
 use crate::ledger::tests::scenes::{BACKLOGS, OTHERS};
-use crate::ledger::{Ledger, LogEntry, LogId, Params, RECORDED_ENTRIES, Restore};
+use crate::ledger::{CLOCK_TOKENS, Ledger, LogEntry, LogId, Params, RECORDED_ENTRIES, Restore};
 
 use super::{deployment, replication};
 
@@ -114,7 +114,12 @@ impl History {
     }
 
     fn start(&self) -> Ledger {
-        Ledger::at_level(Params::default(), self.level)
+        let mut ledger = Ledger::at_level(Params::default(), self.level);
+        if self.level >= CLOCK_TOKENS && self.is_scene("deployment-0") {
+            // A history lacks the bootstrap, which keeps a real cluster from starting at token 1.
+            ledger.advance_tokens_past(Token(1));
+        }
+        ledger
     }
 
     fn snapshot_path(&self, ledger: &Ledger) -> PathBuf {

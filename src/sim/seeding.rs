@@ -1,10 +1,12 @@
-//! Makes third-party randomness deterministic: hash map iteration order, and the order in which
-//! tokio wakes tasks.
+//! Makes third-party randomness deterministic: the iteration order of hash maps.
 //!
-//! Both orders derive from the random seeds of the standard library's hasher. The standard library
+//! That order derives from the random seeds of the standard library's hasher. The standard library
 //! fetches those seeds once per thread through the `getrandom` symbol, which a program can
 //! override. Each simulation run therefore gets its own thread, on which `getrandom` returns bytes
 //! derived from the run's seed. Other threads get system randomness.
+//!
+//! Tokio's own randomness also depends on a global counter, so no seed determines it. Simulated
+//! code therefore uses `biased` selects, and waits only on the channel [`crate::base::watch`].
 #![allow(unsafe_code)]
 
 use std::cell::Cell;

@@ -39,15 +39,15 @@ pub fn start(deployment: &Arc<Deployment>, process: &Arc<Process>, node: &Node) 
         deployment.think(Duration::from_secs(3));
         let timeout =
             deployment.choose(&[Duration::ZERO, Duration::from_secs(1), Duration::from_secs(5)]);
-        hold(process, MUTEX, Some(timeout), |_| {
+        hold(deployment, process, MUTEX, Some(timeout), |_| {
             lock(&process.progress).granted_at = Some(Instant::now());
             deployment.trace.record(format_args!("{} has the mutex", process.name));
             sleep(deployment.up_to(Duration::from_millis(200)));
         });
     });
-    deployment.repeat(process, |_, process| {
+    deployment.repeat(process, |deployment, process| {
         let session = process.node.get().unwrap().session();
-        hold(process, LEADER, None, |token| {
+        hold(deployment, process, LEADER, None, |token| {
             while session.is_held_locally(token) {
                 sleep(RETRY_DELAY);
             }
@@ -73,10 +73,17 @@ pub fn start(deployment: &Arc<Deployment>, process: &Arc<Process>, node: &Node) 
 
 /// Runs `work` under a lock, if the lock can be acquired. Like most hosts, it does not retry a
 /// failed release.
-fn hold(process: &Process, key: &'static str, timeout: Option<Duration>, work: impl FnOnce(Token)) {
+fn hold(
+    deployment: &Deployment,
+    process: &Process,
+    key: &'static str,
+    timeout: Option<Duration>,
+    work: impl FnOnce(Token),
+) {
     let session = process.node.get().unwrap().session();
     lock(&process.progress).locks.insert(key, None);
-    if let Ok(token) = session.acquire_token(key.as_bytes(), &LockOptions::default(), timeout) {
+    let acquire = || session.acquire_token(key.as_bytes(), &LockOptions::default(), timeout);
+    if let Ok(token) = deployment.highest_token.check(acquire) {
         lock(&process.progress).locks.insert(key, Some(token));
         work(token);
         lock(&process.progress).locks.insert(key, None);

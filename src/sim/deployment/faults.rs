@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::clock::ClockMode;
 use super::database::{Database, Stream, WriteFault};
+use super::garbled_sector::GARBLED_SECTOR;
 use super::machine::{Machine, Process};
 use super::{Deployment, GROUP, OPERATOR};
 use crate::base::sync::lock;
@@ -17,7 +18,7 @@ use crate::store::crash_disk::CrashDisk;
 #[derive(Clone, Copy)]
 pub struct Fault {
     pub name: &'static str,
-    apply: fn(&Arc<Deployment>, &'static str),
+    pub apply: fn(&Arc<Deployment>, &'static str),
 }
 
 pub const KILL: Fault = Fault {
@@ -269,7 +270,8 @@ pub const LINGERING: [Fault; 8] = [
     LOST_RECORDS,
     NO_SPACE,
 ];
-pub const ALL: [Fault; 27] = [
+pub const ALL: [Fault; 28] = [
+    GARBLED_SECTOR,
     REMOVAL,
     LOST_RECORDS,
     STALLED_PRIMARY,

@@ -19,6 +19,7 @@ use crate::consensus::{
     PeerNetwork, PeerServer, PeerTransport, QueueBounds,
 };
 use crate::engine::{ClientEngine, Engine, EventSink, RaftEngine};
+use crate::ledger::AclTable;
 use crate::net::{BreakerSettings, NetSettings, TransportSecurity};
 use crate::node::{Env, Gate, Node};
 use crate::orchestrator::Orchestrator;
@@ -33,10 +34,12 @@ pub struct Machine {
     pub name: &'static str,
     /// The release of the next process.
     pub release: Mutex<SimulatedRelease>,
+    /// The `acl_file` of the next process; without rules if it has none.
+    pub acl_file: Mutex<Arc<AclTable>>,
     pub clock: HostClock,
     pub disk: Mutex<CrashDisk>,
-    disk_id: u128,
-    boots: Mutex<u64>,
+    pub disk_id: u128,
+    pub boots: Mutex<u64>,
     pub log: Arc<Mutex<Log>>,
     pub lost_records_at: Mutex<Option<Instant>>,
     process: Mutex<Option<Arc<Process>>>,
@@ -87,6 +90,7 @@ impl Machine {
         Machine {
             name,
             release: Mutex::default(),
+            acl_file: Mutex::default(),
             clock,
             disk: Mutex::new(CrashDisk::new(rng.next_u64())),
             disk_id: rng.next_u128(),
@@ -227,6 +231,7 @@ impl Machine {
             join_token: None,
             tokens_required: false,
             previous_last_token: 0,
+            is_temporary: false,
             params: deployment.params,
             timing: ElectionTiming::default(),
             timeout: request_timeout(),
@@ -240,6 +245,7 @@ impl Machine {
         let rngs = [deployment.child_rng(), deployment.child_rng()];
         let (log, state) = open_stores(&disk, self.disk_id, open_count == 1, rngs)?;
         let server = PeerServer::default();
+        let acl_file = lock(&self.acl_file).clone();
         let connect = async |clients, incarnation| {
             let identity = LocalIdentity {
                 cluster: CLUSTER.to_owned(),
@@ -247,6 +253,7 @@ impl Machine {
                 disk_id: self.disk_id,
                 instance_id: instance_id.into(),
                 incarnation,
+                has_acl_file: !acl_file.allows_all(),
             };
             let addresses =
                 NodeAddresses { listen: address(self.name), ..NodeAddresses::default() };
@@ -264,7 +271,7 @@ impl Machine {
         let clock = Arc::new(self.clock.clone());
         let space = DiskSpace::new(Arc::new(disk), SEGMENT_SIZE);
         RaftEngine::open_simulated(
-            options,
+            (options, acl_file.clone()),
             (log, state, None),
             clock,
             space,

@@ -17,10 +17,12 @@ mod database;
 mod diagnostics;
 mod every_feature;
 mod faults;
+mod garbled_sector;
 mod loss;
 mod machine;
 mod oracle;
 mod registers;
+mod rollback;
 mod status;
 mod tests;
 
@@ -36,6 +38,7 @@ pub(super) use self::every_feature::run_every_feature;
 use self::loss::AcknowledgedWrites;
 use self::machine::{Machine, Process};
 use self::registers::RegisterHistory;
+use self::rollback::HighestToken;
 use super::counts::Counts;
 use super::trace::Trace;
 use super::{RunResult, seeding};
@@ -87,6 +90,7 @@ struct Deployment {
     trace: Trace,
     writes: Mutex<AcknowledgedWrites>,
     registers: Mutex<RegisterHistory>,
+    highest_token: HighestToken,
     /// The tick and the time of each call of the job's handler.
     job_starts: Arc<Mutex<Vec<(i64, Instant)>>>,
     /// The digest that the first member to reach each checkpoint had.
@@ -181,6 +185,7 @@ impl Deployment {
             trace: Trace::new(),
             writes: Mutex::default(),
             registers: Mutex::default(),
+            highest_token: HighestToken::default(),
             job_starts: Arc::default(),
             checkpoints: Mutex::default(),
             injected_at: Mutex::new(Instant::now()),

@@ -248,7 +248,7 @@ def test_schedule_is_shown_as_plain_text(member):
         finish.set()
         assert re.search(r"^tasks: compact, after .*flush", shown, re.MULTILINE), shown
         assert not re.search(r"[{'\[]", shown), shown
-        heading, row = shown.splitlines()[-2:]
+        heading, row = shown[shown.index("\nRUN ") + 1 :].splitlines()[:2]
         assert row[heading.index("NODE") :].split()[0] == "a"
 
 

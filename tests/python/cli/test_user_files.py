@@ -368,6 +368,7 @@ OTHER_READERS = {
     "programs/common/src/files.rs": "opens files for the reader",
     "src/base/platform/linux.rs": "/proc",
     "programs/cli/src/job/linux.rs": "/proc",
+    "python/tenure/_runtime/program.py": "/proc",
     "src/node/clocks.rs": "the kernel's boot ID and the hypervisor's generation ID",
     "programs/cli/src/job/guard.rs": "a socket to its own child",
     "src/consensus/log/snapshot_file.rs": "a snapshot, which is binary and has no size limit",
@@ -387,3 +388,10 @@ def test_nothing_bypasses_the_reader():
                     readers.add(name)
     assert "src/base/user_file.rs" in readers
     assert readers <= OTHER_READERS.keys(), "use base::user_file::UserFile"
+
+
+@pytest.mark.suite("variants")
+@pytest.mark.parametrize("name", [" bob", " #bob", "\ufeffbob"])
+def test_sql_user_that_would_load_under_another_name_is_rejected(name):
+    with pytest.raises(AssertionError, match="not starting with"):
+        run(*SQL_COMMAND, "add-user", name, "viewer", stdin=b"secret\n")

@@ -240,6 +240,51 @@ def test_orchestrator_guide_cpp_compiles_and_runs(prefix, tmp_path):
     compile_and_run(prefix, tmp_path, "cpp", text, f"-I{ROOT}/tests/c")
 
 
+PROGRAM_GUIDE_MAIN = """
+#include <unistd.h>
+
+#include "check.h"
+int main() {
+  auto node = tenure::Node::open().value();
+  auto orch = tenure::Orchestrator::open(node).value();
+  auto shell = [](const tenure::Task& task) {
+    std::string program = "sh", option = "-c", script(task.params());
+    char* argv[] = {program.data(), option.data(), script.data(), nullptr};
+    return run_program(task, argv);
+  };
+  orch.task("sh", shell).value();
+  orch.schedule({"sh", tenure::RunScope::Singleton, {tenure::TaskSpec("sh")}}).value();
+  auto start = [&](const char* script) {
+    tenure::RunOptions options;
+    options.params = script;
+    return orch.run_now("sh", options).value();
+  };
+  auto await_end = [&](uint64_t run, const std::string& state) {
+    WAIT_UNTIL(orch.run(run).value().find('"' + state + '"') != std::string::npos);
+  };
+  await_end(start("true"), "succeeded");
+  await_end(start("kill $$"), "failed");
+
+  // The pipe ends when the shell and its child have exited.
+  int ends[2];
+  CHECK(pipe(ends) == 0 && dup2(ends[1], 9) == 9);
+  auto run = start("sleep 3600 & echo >&9; wait");
+  char byte;
+  CHECK(read(ends[0], &byte, 1) == 1);
+  close(ends[1]);
+  close(9);
+  orch.cancel(run).value();
+  await_end(run, "cancelled");
+  CHECK(read(ends[0], &byte, 1) == 0);
+}
+"""
+
+
+def test_orchestrator_guide_starts_a_program_that_signals_can_stop(prefix, tmp_path):
+    text = "".join(examples("orchestrator-cpp-program")) + PROGRAM_GUIDE_MAIN
+    compile_and_run(prefix, tmp_path, "cpp", text, f"-I{ROOT}/tests/c")
+
+
 DISTRIBUTED_LOCK_PROGRAM = """
 #include <tenure.hpp>
 #include <tenure/distributed_lock.hpp>
@@ -257,6 +302,12 @@ int main() {
 def test_distributed_lock_serves_as_a_backend(prefix, tmp_path):
     (snippet,) = examples("distributed-lock")
     compile_and_run(prefix, tmp_path, "cpp", DISTRIBUTED_LOCK_PROGRAM.replace("SNIPPET", snippet))
+
+
+def test_themisdb_recipe_starts_a_tick_once(prefix, tmp_path, service):
+    (recipe,) = examples("themisdb-lock")
+    text = (ROOT / "tests/cpp/guide_themisdb.cpp.in").read_text().replace("RECIPE", recipe)
+    compile_and_run(prefix, tmp_path, "cpp", text.replace("MEMBERS", service.address))
 
 
 @pytest.mark.suite("slow")

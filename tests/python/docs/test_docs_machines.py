@@ -81,14 +81,16 @@ def check_crontab(machines):
     commands = [line.split(maxsplit=5)[5] for line in lines if not line[0].isupper()]
     ran = []
     for machine in machines.values():
+        for job in ("/usr/local/bin/report", "/usr/local/bin/notify", "/usr/local/bin/dump"):
+            save(machine, job, '#!/bin/sh\necho "ran $0 $TENURE_TICK" >>jobs.log\n')
+            machine.run(f"chmod +x {job}")
         for command in commands:
-            job = command.split()[-1]
-            save(machine, job, '#!/bin/sh\necho "ran $0 $TENURE_TICK"\n')
-            output = machine.run(f"chmod +x {job}; env -i {variables} sh -c {shlex.quote(command)}")
-            ran += re.findall(r"^ran (\S+) (\S+)$", output, re.MULTILINE)
+            machine.run(f"env -i {variables} sh -c {shlex.quote(command)}")
+        output = machine.run("touch jobs.log; cat jobs.log; rm jobs.log")
+        ran += re.findall(r"^ran (\S+) (\S+)$", output, re.MULTILINE)
     # A new tick may begin during the test.
     assert len(set(ran)) == len(ran)
-    assert len({job for job, _ in ran}) == len(commands) == 2
+    assert len({job for job, _ in ran}) == 3
 
 
 def check_worker(machines):

@@ -126,6 +126,7 @@ SURROUNDINGS = {
         RECIPE Router* route(const tenure::Node& node) { return new Router(node); }""",
     "distributed-lock": """#include <tenure.hpp>
         void open(std::shared_ptr<tenure::DistributedLock> lock) { RECIPE }""",
+    "themisdb-lock": (ROOT / "tests/cpp/guide_themisdb.cpp.in").read_text(),
 }
 NATIVE_RECIPES = stable_recipes("c", "cpp") | {
     ("gated-db", "cpp"): f'#include "{ROOT}/examples/cpp/replicated_store/main.cpp"\n'

@@ -50,7 +50,9 @@ def test_cpp_program_does_the_same_on_a_cluster(prefix, tmp_path):
         connect = f'tenure::connect("{cluster.address}", {settings})'
         text = README["cpp"].replace("tenure::Node::open()", connect)
         assert connect in text
-        assert build_and_run(prefix, tmp_path, text) == README["text"]
+        # A cluster's tokens start at its clock.
+        output = re.sub(r"token \d{16}\b", "token 1", build_and_run(prefix, tmp_path, text))
+        assert output == README["text"]
 
 
 @pytest.mark.suite("integration")

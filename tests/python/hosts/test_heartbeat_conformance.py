@@ -139,8 +139,15 @@ def test_missing_command_is_inconclusive(tmp_path):
         def script(self, server, keys, value, seconds):
             return self.request(server, "LUA", *keys)
 
-    with pytest.raises(Inconclusive, match=r"(?s)cannot complete.*unknown command LUA"):
-        run(WithoutLua(), Check("script", "heartbeat"), tmp_path, timeout=3)
+    # The check takes its whole timeout, so only a machine that is too slow gets a longer one.
+    for timeout in (3, 15, LIMIT):
+        directory = tmp_path / f"timeout-{timeout}"
+        directory.mkdir()
+        with pytest.raises(Inconclusive, match="cannot complete") as caught:
+            run(WithoutLua(), Check("script", "heartbeat"), directory, timeout=timeout)
+        if "unknown command LUA" in str(caught.value):
+            break
+    assert "unknown command LUA" in str(caught.value)
 
 
 @pytest.mark.suite("variants")

@@ -19,6 +19,9 @@ from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("variants")
 
+LINE_LIMIT = 4 * LIMIT
+"""One line can take 100 writes. The demo itself gives up, with a reason, if one of them hangs."""
+
 
 @pytest.fixture
 def demo(tmp_path):
@@ -37,7 +40,7 @@ def demo(tmp_path):
 
 
 def read_until(program, pattern):
-    while not (found := re.search(pattern, program.line())):
+    while not (found := re.search(pattern, program.line(LINE_LIMIT))):
         pass
     return found
 
@@ -64,7 +67,7 @@ def test_failover_keeps_every_write_although_the_usual_ports_are_taken(demo):
         old = read_until(program, r"The primary (\S+)")[1]
         processes = children(program)
         assert read_until(program, r"Failover: (\S+) took over")[1] != old
-        program.expect("200 of 200 acknowledged writes survived.")
+        assert program.line(LINE_LIMIT) == "200 of 200 acknowledged writes survived."
         assert_exits(program, 0, processes)
 
 

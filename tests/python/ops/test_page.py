@@ -189,7 +189,13 @@ def test_old_status_is_not_live(browser: Browser, server: StatusServer) -> None:
 
 def test_groups_show_positions_lag_and_errors(browser: Browser, server: StatusServer) -> None:
     show(browser, server, "healthy")
-    for text in ("floor 917:5200", "a failover may lose 7 s", "917:5230", "0.2 s", "in sync"):
+    for text in (
+        "floor 917:5200",
+        "a failover may lose 7 s",
+        "5230\nepoch 917",
+        "0.2 s",
+        "in sync",
+    ):
         assert text in browser.text("#groups")
     show(browser, server, "degraded")
     for text in ("no primary", "unproven", "no data", "unsafe: unclean_election", "No space left"):
@@ -226,7 +232,8 @@ def test_timeline_shows_a_short_gap_and_its_reason(
 
 @pytest.mark.parametrize("width", [1280, 800, 390])
 def test_hundred_groups_with_long_names(browser: Browser, server: StatusServer, width: int) -> None:
-    status = json.loads(json.dumps(server.statuses["healthy"]).replace("kv-", "W" * 63))
+    text = json.dumps(server.statuses["healthy"]).replace(": 917", ": 1799452800000917")
+    status = json.loads(text.replace("kv-", "W" * 63))
     names = [f"{number:W>64}" for number in range(100)]
     status["groups"] = [{**status["groups"][0], "name": name} for name in names]
     status["groups"][77]["primary"] = None

@@ -22,6 +22,8 @@ from waiting import LIMIT, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 FIXTURES = ROOT / "tests/compat"
+UNRELEASED = "0.4"
+"""The folder that may still be recorded again. Its release must remove this exemption."""
 
 
 def archives(*names):
@@ -42,6 +44,7 @@ def test_recorded_files_never_change():
     command = ["git", "log", "--patch", "--format=", "--", "SHA256SUMS"]
     history = subprocess.run(command, cwd=FIXTURES, capture_output=True, text=True, check=False)
     ever = set(re.findall(r"^\+(\w.*)", history.stdout, re.MULTILINE))
+    ever = {line for line in ever if f"  {UNRELEASED}/" not in line}
     assert (listed | ever) - found == set(), "restore these files: users have stored such data"
     assert found - listed == set(), "append these lines to tests/compat/SHA256SUMS"
 
@@ -92,8 +95,11 @@ def test_only_the_operator_finishes_the_upgrade_that_forced_releases_need(name, 
             return node.status()["ledger_level"][0]
 
         assert level_after_evicting("first") == 3
+        small = node.acquire("before", timeout=LIMIT).token
         wait_until(lambda: node.admin.finish_upgrade() is None, "every member is connected")
         assert level_after_evicting("second") == node.status()["level"]
+        # Only now do the tokens follow the clock.
+        assert small < 1 << 32 < 1 << 50 < node.acquire("after", timeout=LIMIT).token
 
 
 def contents(path):

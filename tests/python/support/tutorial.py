@@ -57,8 +57,8 @@ class Terminal:
         self._shell.stdin.flush()
 
     def expect(self, output: str) -> None:
-        # The second holder's token depends on whether that holder had to wait.
-        pattern = re.escape(output).replace(r"token\ 3", r"token \d+")
+        # A new cluster's tokens depend on the time.
+        pattern = re.sub(r"\d{16}", r"\\d{16}", re.escape(output))
         poll(lambda: bool(re.search(pattern, self._log.read_text())), repr(output))
 
     def close(self) -> None:

@@ -9,12 +9,15 @@ mod fleet;
 mod hangs;
 mod in_sync;
 mod maintenance;
+mod missing_acl;
 mod outages;
 mod releases;
 mod status;
+mod tokens;
 mod upgrades;
 mod verdicts;
 mod workers;
+mod wrong_clocks;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -51,8 +51,10 @@ impl Deployment {
         self.call(OPERATOR, |process| process.node.get().unwrap().finish_upgrade()).await
     }
 
+    /// The new rule skips so many tokens that they stay ahead of the clock for 17 minutes.
     fn has_used_the_new_rule(&self) -> bool {
-        self.read_ledger(Ledger::last_token).unwrap().0 > SimulatedRelease::SKIPPED_TOKENS
+        let token_ms = self.read_ledger(Ledger::last_token).unwrap().0 / 1_000;
+        token_ms as i64 > self.wall_ms() + 60_000
     }
 
     fn level(&self) -> FeatureLevel {
