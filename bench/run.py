@@ -42,6 +42,7 @@ CPP_PROGRAMS = {
     "routed": ["gate/routed.cpp"],
     "capi": ["lock/capi.cpp", "lock/reference.cpp"],
     "driver": ["cluster/driver/main.cpp"],
+    "delay": ["cluster/delay.cpp"],
     "growth": ["growth/growth.cpp"],
     "group-host": ["groups/host.cpp"],
     "scale-host": ["groups/scale_host.cpp"],
@@ -93,6 +94,9 @@ SUITES = {
     },
     "cluster": {
         "pairs": comparison("pairs", 7),
+        "cloud": Benchmark(
+            "cluster/cloud.py", ("--rounds", rounds(9)), ("driver", "delay", "command"), ("peers",)
+        ),
         "interfaces": Benchmark(
             "cluster/interfaces.py", (DATA_DIR,), ("extension", "command"), ("peers", "native")
         ),
@@ -201,6 +205,7 @@ class Build:
         self.env["TENURE_BENCH_GROUP_HOST"] = str(self.out / "group-host")
         self.env["TENURE_BENCH_SCALE_HOST"] = str(self.out / "scale-host")
         self.env["TENURE_BENCH_DRIVER"] = str(self.out / "driver")
+        self.env["TENURE_BENCH_DELAY"] = str(self.out / "delay")
         self.env["TENURE_BENCH_GROWTH"] = str(self.out / "growth")
         self.env["TENURE_BENCH_SQL"] = str(self.cargo_dir / "tenure-sql")
         self.env["TENURE_BENCH_PEERS"] = str(PEERS)
@@ -298,6 +303,9 @@ class Build:
         sources = CPP_PROGRAMS[name]
         lib = TARGET / "prefix" / self.folder / "lib"
         link = [lib / "libtenure.so", f"-Wl,-rpath,{lib}"]
+        if name == "driver":
+            execute("scripts/setup.sh", VENV, "openssl")
+            link += ["-lssl", "-lcrypto"]
         flags = ["-std=c++20", *COMPILER_FLAGS, "-pthread", f"-I{ROOT / 'include'}", f"-I{BENCH}"]
         program = self.out / name
         execute(os.environ.get("CXX", "c++"), *flags, *sources, "-o", program, *link, cwd=BENCH)

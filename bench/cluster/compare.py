@@ -32,6 +32,7 @@ LATENCIES = {
     "pair_p50_us": "lock pair, p50",
 }
 NATIVE_WARM_UP_S = 1
+QUEUED_CLIENTS = 8
 
 
 @dataclass(frozen=True)
@@ -42,6 +43,7 @@ class Table:
 
 
 PAIRS = Table("lock pairs per second", "1/s", max)
+HANDOFFS = Table("handoffs per second", "1/s", max)
 SERVER_CPU = Table("server CPU per lock pair, µs", "us", min)
 CLIENT_CPU = Table("client CPU per lock pair, µs", "us", min)
 LATENCY = Table("latency with one lock every 10 ms, µs", "us", min)
@@ -88,7 +90,8 @@ class Results:
 def pairs(systems: Sequence[System], options: argparse.Namespace) -> None:
     for system in systems:
         seconds = options.warm_up if isinstance(system, ZooKeeper) else NATIVE_WARM_UP_S
-        system.load("asynchronous", 64, 8, seconds)
+        system.load("asynchronous", 64, 8, seconds * 0.75)
+        system.load("handoffs", QUEUED_CLIENTS, seconds * 0.25)
     results = Results(systems)
     for number in range(1, options.rounds + 1):
         print(f"round {number} of {options.rounds}", file=sys.stderr, flush=True)
@@ -103,7 +106,10 @@ def pairs(systems: Sequence[System], options: argparse.Namespace) -> None:
         for system in systems:
             for key, value in system.load("spaced", options.seconds).items():
                 results.add(LATENCY, LATENCIES[key], system, value)
-    results.print("cluster")
+        for system in systems:
+            result = system.load("handoffs", QUEUED_CLIENTS, options.seconds)
+            results.add(HANDOFFS, f"among {QUEUED_CLIENTS} clients", system, result["per_second"])
+    results.print(options.name)
 
 
 def failover(systems: Sequence[System], options: argparse.Namespace) -> None:
@@ -133,6 +139,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement")
     parser.add_argument("--warm-up", type=float, default=60, help="seconds, for the JVM")
     parser.add_argument("--callers", nargs="+", choices=CALLERS, default=CALLERS)
+    parser.add_argument("--tls", action="store_true", help="use mutual TLS on every connection")
+    parser.add_argument("--name", default="cluster", help="the prefix of the results of `pairs`")
     options = parser.parse_args()
 
     # The servers must also stop if this process is terminated.
@@ -143,6 +151,8 @@ def main() -> None:
         if options.peers:
             systems += [peer(data, options.driver, options.peers) for peer in (Etcd, ZooKeeper)]
         for system in systems:
+            if options.tls:
+                system.enable_tls()
             stack.enter_context(system)
         workloads[options.workload](systems, options)
 

@@ -26,6 +26,17 @@ def addresses() -> list[str]:
     return [f"{HOST}:{next(_ports)}" for _ in SERVERS]
 
 
+def create_identity(directory: Path) -> Path:
+    """Creates a file with a key and a self-signed certificate, for a peer's servers and clients."""
+    key, certificate, both = (directory / name for name in ("key.pem", "cert.pem", "identity.pem"))
+    command = ["openssl", "req", "-x509", "-noenc", "-subj", "/CN=peer"]
+    command += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
+    command += ["-addext", f"subjectAltName=IP:{HOST},IP:127.0.0.1,IP:127.128.0.1"]
+    subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    both.write_text(key.read_text() + certificate.read_text())
+    return both
+
+
 def metric(address: str, name: str) -> float:
     with contextlib.closing(http.client.HTTPConnection(address, timeout=5)) as connection:
         connection.request("GET", "/metrics")
@@ -49,8 +60,15 @@ class System(abc.ABC):
 
     def __init__(self, directory: Path, driver: Path) -> None:
         self.directory, self._driver = directory / self.name, driver
+        self.directory.mkdir(exist_ok=True)
+        self._tls: str | None = None
+        """What the driver needs for TLS."""
         self.clients = addresses()
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def enable_tls(self) -> None:
+        """Makes the servers require mutual TLS on every connection. Call it before they start."""
+        self._tls = str(create_identity(self.directory))
 
     @abc.abstractmethod
     def command(self, server: int, data: Path) -> list[str | Path]: ...
@@ -100,7 +118,8 @@ class System(abc.ABC):
         command = [self._driver, self.name, ",".join(self.clients[server] for server in targets)]
         command += [",".join(str(self._processes[server].pid) for server in order)]
         command += map(str, workload)
-        return json.loads(subprocess.check_output(command, timeout=TIMEOUT_S))
+        env = os.environ | ({"DRIVER_TLS": self._tls} if self._tls else {})
+        return json.loads(subprocess.check_output(command, env=env, timeout=TIMEOUT_S))
 
     def load(self, *workload: object) -> dict[str, float]:
         """Runs a workload of the driver against the leader."""
@@ -126,6 +145,11 @@ class Tenure(System):
         super().__init__(directory, driver)
         self._program, self._ops = program, addresses()
 
+    def enable_tls(self) -> None:
+        command = [self._program.resolve(), "cert", "init", *(f"n{i}" for i in SERVERS)]
+        subprocess.run(command, cwd=self.directory, check=True, capture_output=True)
+        self._tls = (self.directory / "certs/admin.conf").read_text()
+
     def command(self, server: int, data: Path) -> list[str | Path]:
         options = {
             "node-id": f"n{server}",
@@ -134,6 +158,8 @@ class Tenure(System):
             "peers": ",".join(f"n{i}={self.clients[i]}" for i in SERVERS),
             "set": f"ops_listen={self._ops[server]}",
         }
+        if self._tls:
+            options["config"] = self.directory / f"certs/n{server}.conf"
         return [self._program, "node", *(f"--{key}={value}" for key, value in options.items())]
 
     def role(self, server: int) -> str | None:
@@ -146,11 +172,13 @@ class Etcd(System):
     def __init__(self, directory: Path, driver: Path, packages: Path) -> None:
         super().__init__(directory, driver)
         self._program, self._peers = packages / "usr/bin/etcd", addresses()
+        self._http, self._metrics = addresses(), addresses()
         version = subprocess.check_output([self._program, "--version"], text=True)
         self.label = f"etcd {version.split()[2]}"
 
     def command(self, server: int, data: Path) -> list[str | Path]:
-        client, peer = f"http://{self.clients[server]}", f"http://{self._peers[server]}"
+        scheme = "https" if self._tls else "http"
+        client, peer = f"{scheme}://{self.clients[server]}", f"{scheme}://{self._peers[server]}"
         options = {
             "name": f"n{server}",
             "data-dir": data,
@@ -158,12 +186,21 @@ class Etcd(System):
             "advertise-client-urls": client,
             "listen-peer-urls": peer,
             "initial-advertise-peer-urls": peer,
-            "initial-cluster": ",".join(f"n{i}=http://{self._peers[i]}" for i in SERVERS),
+            "initial-cluster": ",".join(f"n{i}={scheme}://{self._peers[i]}" for i in SERVERS),
+            "listen-metrics-urls": f"http://{self._metrics[server]}",
         }
+        if self._tls:
+            # With TLS, gRPC would take a slower path if it shared its port with HTTP.
+            options["listen-client-http-urls"] = f"https://{self._http[server]}"
+            for side in ("", "peer-"):
+                options[f"{side}client-cert-auth"] = "true"
+                options[f"{side}key-file"] = self.directory / "key.pem"
+                for name in ("cert-file", "trusted-ca-file"):
+                    options[side + name] = self.directory / "cert.pem"
         return [self._program, *(f"--{key}={value}" for key, value in options.items())]
 
     def role(self, server: int) -> str | None:
-        return raft_role(self.clients[server], "etcd_server")
+        return raft_role(self._metrics[server], "etcd_server")
 
 
 class ZooKeeper(System):
@@ -173,8 +210,14 @@ class ZooKeeper(System):
         super().__init__(directory, driver)
         self._jars = packages / "usr/share/java"
         self._peers, self._elections = addresses(), [next(_ports) for _ in SERVERS]
+        self._plain = self.clients
         (jar,) = self._jars.glob("zookeeper-[0-9]*.jar")
         self.label = f"ZooKeeper {jar.stem.partition('-')[2]}"
+
+    def enable_tls(self) -> None:
+        super().enable_tls()
+        # The plain port remains for `role`.
+        self.clients = addresses()
 
     def command(self, server: int, data: Path) -> list[str | Path]:
         settings = {
@@ -184,12 +227,21 @@ class ZooKeeper(System):
             "syncLimit": 5,
             "dataDir": data,
             "clientPortAddress": HOST,
-            "clientPort": self.clients[server].partition(":")[2],
+            "clientPort": self._plain[server].partition(":")[2],
             # The default admits only 60 connections from one machine.
             "maxClientCnxns": 0,
             "admin.enableServer": "false",
             **{f"server.{i + 1}": f"{self._peers[i]}:{self._elections[i]}" for i in SERVERS},
         }
+        if self._tls:
+            settings["sslQuorum"] = "true"
+            settings["secureClientPort"] = self.clients[server].partition(":")[2]
+            settings["secureClientPortAddress"] = HOST
+            settings["serverCnxnFactory"] = "org.apache.zookeeper.server.NettyServerCnxnFactory"
+            for side in ("ssl", "ssl.quorum"):
+                settings[f"{side}.keyStore.location"] = self._tls
+                settings[f"{side}.trustStore.location"] = self.directory / "cert.pem"
+                settings[f"{side}.hostnameVerification"] = "false"
         (data / "myid").write_text(str(server + 1))
         config = data.with_suffix(".cfg")
         config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
@@ -200,7 +252,7 @@ class ZooKeeper(System):
         return ["java", "-Xmx1000m", "-cp", class_path, main, config]
 
     def role(self, server: int) -> str | None:
-        host, port = self.clients[server].split(":")
+        host, port = self._plain[server].split(":")
         with socket.create_connection((host, int(port)), timeout=5) as connection:
             connection.sendall(b"srvr")
             with connection.makefile() as response:

@@ -29,9 +29,11 @@ using tenure::Result;
 
 constexpr milliseconds kWriteTimeout{5'000};
 
-// A position that fits into one atomic word. Epochs start at 1, so a zeroed log is empty.
-struct alignas(8) End {
-  uint32_t epoch, offset;
+// A position that fits into one atomic word. An epoch needs 64 bits, so this has only its distance
+// from the group's first one. Epochs follow the clock's microseconds, so that lasts for three days.
+constexpr int kEpochBits = 38;
+struct End {
+  uint64_t epoch_distance : kEpochBits, offset : 64 - kEpochBits;
 };
 
 struct Log {
@@ -49,6 +51,7 @@ struct alignas(256) Group {
   std::atomic<Fault> fault;
   Log logs[3];
   std::atomic<uint32_t> acknowledged_offset;
+  std::atomic<uint64_t> first_epoch;
 };
 static_assert(sizeof(Group) == 256 && std::atomic<End>::is_always_lock_free);
 
@@ -66,7 +69,7 @@ class Host : public tenure::ReplicaHost {
   Result<tenure::Position> position(std::string_view) override {
     const End end = log_.end;
     if (end.offset == 0) return tenure::Position::empty();
-    return tenure::Position::at(end.epoch, end.offset);
+    return tenure::Position::at(epoch_of(end), end.offset);
   }
 
   Result<void> follow(std::string_view, const std::optional<tenure::Upstream>& primary,
@@ -83,7 +86,11 @@ class Host : public tenure::ReplicaHost {
   }
 
   Result<void> promote(std::string_view, uint64_t epoch) override {
-    if (epoch > UINT32_MAX) return tenure::Error(tenure::Status::Io, "the epoch exceeds 32 bits");
+    uint64_t none = 0;
+    group_.first_epoch.compare_exchange_strong(none, epoch);
+    if ((epoch - group_.first_epoch) >> kEpochBits) {
+      return tenure::Error(tenure::Status::Io, "the epoch is too far from the group's first one");
+    }
     const std::lock_guard lock(mutex_);
     if (log_.serving_epoch == epoch) return {};
     detach();
@@ -113,6 +120,8 @@ class Host : public tenure::ReplicaHost {
   }
 
  private:
+  uint64_t epoch_of(End end) const { return group_.first_epoch + end.epoch_distance; }
+
   bool primary_has(Fault fault) const {
     return group_.fault == fault && group_.faulty_zone == group_.primary_zone;
   }
@@ -124,7 +133,7 @@ class Host : public tenure::ReplicaHost {
   }
 
   uint32_t append(uint64_t epoch) {
-    const End end{static_cast<uint32_t>(epoch), log_.end.load().offset + 1};
+    const End end{epoch - group_.first_epoch, uint64_t{log_.end.load().offset} + 1};
     log_.end = end;
     return end.offset;
   }
@@ -145,7 +154,7 @@ class Host : public tenure::ReplicaHost {
     for (const Log& other : group_.logs) {
       if (other.following_epoch != log_.serving_epoch) continue;
       const End end = other.end;
-      replica.confirmed(other.replica_id, {end.epoch, end.offset});
+      replica.confirmed(other.replica_id, {epoch_of(end), end.offset});
     }
   }
 

@@ -67,6 +67,7 @@ class Group(ctypes.Structure):
         ("lost", ctypes.c_uint64),
         ("acknowledged_offset", ctypes.c_uint64),
         ("primary", ctypes.c_uint64),
+        ("first_epoch", ctypes.c_uint64),
         ("logs", Log * len(ZONES)),
     )
 

@@ -24,11 +24,14 @@ using tenure::Result;
 using Word = std::atomic<uint64_t>;
 
 constexpr int kZones = 3;
+// The rest of a word covers three days of epochs, which follow the clock's microseconds.
+constexpr int kEpochShift = 26;
 
 // scale.py mirrors these layouts.
 struct Log {
   Word server;
-  // epoch << 32 | offset << 1 | is_following, so that one operation checks the role and appends.
+  // (epoch - first_epoch) << kEpochShift | offset << 1 | is_following, so that one operation checks
+  // the role and appends.
   Word end;
   Word followed_epoch;
   Word replica_id;
@@ -42,6 +45,7 @@ struct Group {
   Word lost;
   Word acknowledged_offset;
   Word primary;
+  Word first_epoch;
   Log logs[kZones];
 };
 enum ServerState : uint64_t { kStarting, kRunning, kFrozen, kDead };
@@ -57,8 +61,7 @@ Group* groups;
 std::string prefix;
 
 uint64_t now_ns() { return std::chrono::steady_clock::now().time_since_epoch().count(); }
-uint64_t epoch_of(uint64_t end) { return end >> 32; }
-uint64_t offset_of(uint64_t end) { return uint32_t(end) >> 1; }
+uint64_t offset_of(uint64_t end) { return end % (1 << kEpochShift) >> 1; }
 bool is_following(uint64_t end) { return end & 1; }
 std::string server_name(uint64_t number) { return prefix + "s" + std::to_string(number); }
 
@@ -69,6 +72,8 @@ struct Copy {
         name(prefix + "g" + std::to_string(number)),
         group(groups[number]),
         log(group.logs[zone]) {}
+
+  uint64_t epoch_of(uint64_t end) const { return group.first_epoch + (end >> kEpochShift); }
 
   // Returns the end of the log, which no primary extends any more.
   uint64_t detach() {
@@ -105,8 +110,8 @@ class Host : public tenure::ShardHost {
 
   Result<tenure::Position> position(std::string_view name) override {
     const uint64_t end = name.empty() ? 0 : find(name).log.end.load();
-    if (epoch_of(end) == 0) return tenure::Position::empty();
-    return tenure::Position::at(epoch_of(end), offset_of(end));
+    if (offset_of(end) == 0) return tenure::Position::empty();
+    return tenure::Position::at(find(name).epoch_of(end), offset_of(end));
   }
 
   Result<void> follow(std::string_view name, const std::optional<tenure::Upstream>& primary,
@@ -131,7 +136,9 @@ class Host : public tenure::ShardHost {
     if (group.acknowledged_offset > offset) {
       group.lost += group.acknowledged_offset.exchange(offset) - offset;
     }
-    copy.log.end = epoch << 32 | (offset + 1) << 1;
+    uint64_t none = 0;
+    group.first_epoch.compare_exchange_strong(none, epoch);
+    copy.log.end = (epoch - group.first_epoch) << kEpochShift | (offset + 1) << 1;
     copy.served_epoch = epoch;
     group.primary = copy.log.server.load();
     group.promotions++;
@@ -183,7 +190,7 @@ class Host : public tenure::ShardHost {
     }
     tenure::Permit permit = copy.gate->enter();
     uint64_t end = copy.log.end;
-    if (!permit || epoch_of(end) != permit.epoch() || is_following(end)) return;
+    if (!permit || copy.epoch_of(end) != permit.epoch() || is_following(end)) return;
     if (!copy.log.end.compare_exchange_strong(end, end + 2)) return;
     const uint64_t offset = offset_of(end) + 1;
     copy.is_waiting = true;
@@ -205,7 +212,7 @@ class Host : public tenure::ShardHost {
 
   void replicate(Copy& copy, uint64_t epoch) {
     const uint64_t end = copy.log.end;
-    if (epoch_of(end) != epoch || is_following(end)) return;
+    if (copy.epoch_of(end) != epoch || is_following(end)) return;
     // A confirmation may precede the opening of the gate, so repeat it until a write has ended.
     const bool must_repeat = copy.is_waiting || copy.group.acknowledged_offset == 0;
     for (int zone = 0; zone < kZones; zone++) {

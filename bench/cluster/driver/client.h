@@ -6,7 +6,9 @@
 #include <functional>
 #include <string>
 
-enum class Request { OpenSession, Acquire, Release };
+// `Acquire` fails if the lock is held. `Wait` queues for it, and `HandOn` releases such a lock. A
+// client makes one `Wait` at a time, through `call`.
+enum class Request { OpenSession, Acquire, Release, Wait, HandOn };
 
 struct Lock {
   std::string key;
@@ -15,7 +17,7 @@ struct Lock {
   std::function<void(bool succeeded)> done = nullptr;
 };
 
-// One connection with one session. An acquisition fails if the lock is held.
+// One connection with one session.
 class Client {
  public:
   virtual ~Client() = default;

@@ -22,6 +22,7 @@
 #include <vector>
 
 #include "protocol.h"
+#include "tls.h"
 
 using Clock = std::chrono::steady_clock;
 
@@ -42,9 +43,11 @@ class Poller {
 // A connection serves either blocking or asynchronous callers at any one time.
 class Connection final : public Client {
  public:
-  // The connection is broken if the server does not open a session.
-  Connection(const std::string& address, std::unique_ptr<Protocol> protocol, Poller& poller)
+  // The connection is broken if the server does not open a session. With an `identity`, it has TLS.
+  Connection(const std::string& address, const char* identity, std::unique_ptr<Protocol> protocol,
+             Poller& poller)
       : protocol_(std::move(protocol)), poller_(poller) {
+    if (identity) tls_.emplace(identity);
     Lock none;
     if (!connect_to(address) || !call(Request::OpenSession, none)) is_broken_ = true;
   }
@@ -106,7 +109,7 @@ class Connection final : public Client {
     setsockopt(socket_, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     const bool is_connected = connect(socket_, found->ai_addr, found->ai_addrlen) == 0;
     freeaddrinfo(found);
-    return is_connected;
+    return is_connected && (!tls_ || tls_->shake_hands(socket_));
   }
 
   // If another thread is writing, that thread also sends what has been added meanwhile.
@@ -115,6 +118,7 @@ class Connection final : public Client {
     while (!output_.empty()) {
       sending_.clear();
       sending_.swap(output_);
+      if (tls_) tls_->encrypt(sending_);
       guard.unlock();
       // After a failure, the reader sees the end of the stream and fails the requests.
       if (send(socket_, sending_.data(), sending_.size(), MSG_NOSIGNAL) != ssize_t(sending_.size()))
@@ -132,7 +136,9 @@ class Connection final : public Client {
     guard.lock();
     is_reading_ = false;
     if (count <= 0) return break_off();
-    std::string_view rest = input_.append(buffer_.data(), count);
+    const std::string_view received(buffer_.data(), count);
+    tls_ ? tls_->decrypt(received, input_) : void(input_ += received);
+    std::string_view rest = input_;
     while (const auto size = protocol_->frame_size(rest)) {
       if (*size > rest.size()) break;
       if (const auto response = protocol_->decode(rest.substr(0, *size), output_))
@@ -151,6 +157,7 @@ class Connection final : public Client {
 
   const int socket_ = socket(AF_INET, SOCK_STREAM, 0);
   const std::unique_ptr<Protocol> protocol_;
+  std::optional<Tls> tls_;
   Poller& poller_;
   std::mutex mutex_;
   std::unordered_map<uint32_t, std::function<void(bool)>> pending_;

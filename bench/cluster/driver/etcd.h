@@ -1,6 +1,6 @@
 // etcd's gRPC API: protocol buffers over HTTP/2 (RFC 9113). A lock is a key with a lease, which a
 // transaction creates if it is absent. etcd's own mutex also reads the queue, so it would be
-// slower.
+// slower. A client that waits uses that mutex, through the server's lock service.
 #pragma once
 #include <algorithm>
 #include <random>
@@ -23,6 +23,10 @@ class Etcd final : public Protocol {
     }
     if (request == Request::Release)
       return call(out, request, "/etcdserverpb.KV/DeleteRange", bytes(1, key));
+    if (request == Request::Wait)
+      return call(out, request, "/v3lockpb.Lock/Lock", bytes(1, key) + integer(2, lease_));
+    if (request == Request::HandOn)
+      return call(out, request, "/v3lockpb.Lock/Unlock", bytes(1, queue_key_));
     const auto is_absent = integer(2, kCompareCreateRevision) + bytes(3, key) + integer(5, 0);
     const auto put = bytes(1, key) + bytes(2, kHolder) + integer(3, lease_);
     const auto transaction = bytes(1, is_absent) + bytes(2, bytes(2, put));
@@ -43,7 +47,7 @@ class Etcd final : public Protocol {
     if (stream == streams_.end()) return std::nullopt;
     if (type == kData) stream->second.body += payload;
     if (type != kReset && !(type == kHeaders && (flags & kEndStream))) return std::nullopt;
-    const Response response{stream->first, has_succeeded(stream->second)};
+    const Response response{stream->first, record_result(stream->second)};
     streams_.erase(stream);
     return response;
   }
@@ -81,12 +85,16 @@ class Etcd final : public Protocol {
   }
 
   // A failed call has no message. In the others, field 1 is a header of less than 128 bytes. Field
-  // 2 is the ID of the lease, whether the comparison held, or the number of deleted keys.
-  bool has_succeeded(const Stream& stream) const {
+  // 2 is the ID of the lease, whether the comparison held, the number of deleted keys, or the
+  // short key under which the client has queued.
+  bool record_result(const Stream& stream) {
     if (stream.body.size() < kMessageHeader + 2) return false;
     const auto message = std::string_view(stream.body).substr(kMessageHeader);
+    const auto rest = message.substr(2 + message[1]);
+    if (stream.request == Request::Wait) queue_key_ = rest.substr(2);
+    if (stream.request == Request::Wait || stream.request == Request::HandOn) return true;
     const uint64_t expected = stream.request == Request::OpenSession ? lease_ : 1;
-    return message.substr(2 + message[1]).starts_with(integer(2, expected));
+    return rest.starts_with(integer(2, expected));
   }
 
   // Sends each header in full only once, and then by its index, as gRPC does (RFC 7541).
@@ -120,6 +128,7 @@ class Etcd final : public Protocol {
 
   const uint64_t lease_ = uint64_t(std::random_device()()) << 30 | std::random_device()() | 1;
   uint32_t next_stream_ = 1;
+  std::string queue_key_;
   std::vector<std::string_view> indexed_values_;  // The newest is first.
   std::unordered_map<uint32_t, Stream> streams_;
 };

@@ -3,9 +3,13 @@
 // Usage: driver SYSTEM ADDRESSES PIDS WORKLOAD, with comma-separated lists. The workloads are:
 //   asynchronous|blocking LOOPS CONNECTIONS SECONDS   each loop locks and unlocks its own key
 //   spaced SECONDS                                    one caller takes a lock every 10 ms
+//   handoffs CLIENTS SECONDS                          the clients queue for one lock
 //   failover SIGNAL                                   signals the first process
 //
 // The clients of the peers use the first address. The result is one JSON object.
+//
+// The variable DRIVER_TLS turns TLS on. It holds the settings of Tenure's client, or the path of
+// the key and certificate for a peer's.
 #include <signal.h>
 #include <time.h>
 
@@ -37,12 +41,13 @@ struct Cluster {
   Poller poller;
 
   std::unique_ptr<Client> connect() {
-    if (system == "tenure") return std::make_unique<TenureClient>(addresses);
+    const char* tls = std::getenv("DRIVER_TLS");
+    if (system == "tenure") return std::make_unique<TenureClient>(addresses, tls);
     const auto first = addresses.substr(0, addresses.find(','));
     if (system == "etcd")
-      return std::make_unique<Connection>(first, std::make_unique<Etcd>(), poller);
+      return std::make_unique<Connection>(first, tls, std::make_unique<Etcd>(), poller);
     if (system == "zookeeper")
-      return std::make_unique<Connection>(first, std::make_unique<ZooKeeper>(), poller);
+      return std::make_unique<Connection>(first, tls, std::make_unique<ZooKeeper>(), poller);
     fail("unknown system " + system);
   }
 };
@@ -78,6 +83,21 @@ void check_exclusion(Cluster& cluster) {
   require(holder->call(Request::Acquire, held));
   if (rival->call(Request::Acquire, wanted)) fail("a lock was granted twice");
   require(holder->call(Request::Release, held));
+}
+
+// The same for a client that waits.
+void check_queueing(Client& holder, Client& rival) {
+  Lock held{new_key()}, wanted{held.key};
+  require(holder.call(Request::Wait, held));
+  std::atomic<bool> is_held = true;
+  const std::jthread waiter([&] {
+    require(rival.call(Request::Wait, wanted));
+    if (is_held) fail("a lock was granted twice");
+    require(rival.call(Request::HandOn, wanted));
+  });
+  std::this_thread::sleep_for(50ms);
+  is_held = false;
+  require(holder.call(Request::HandOn, held));
 }
 
 double percentile(std::vector<Micros>& samples, size_t percent) {
@@ -182,6 +202,28 @@ void spaced(Cluster& cluster, Clock::duration duration) {
               percentile(acquisitions, 50), percentile(acquisitions, 99), percentile(pairs, 50));
 }
 
+// Each client releases the lock as soon as it has it, and queues again.
+void handoffs(Cluster& cluster, size_t client_count, Clock::duration duration) {
+  std::vector<std::unique_ptr<Client>> clients(client_count);
+  for (auto& client : clients) client = cluster.connect();
+  check_queueing(*clients.at(0), *clients.at(1));
+  const auto key = new_key();
+  const auto first = Clock::now() + kRampUp, last = first + duration;
+  std::atomic<int> count = 0;
+  const auto take_turns = [&](Client& client) {
+    for (Lock lock{key}; Clock::now() < last;) {
+      require(client.call(Request::Wait, lock));
+      const auto now = Clock::now();
+      count += first <= now && now < last;
+      require(client.call(Request::HandOn, lock));
+    }
+  };
+  std::vector<std::jthread> threads;
+  for (auto& client : clients) threads.emplace_back(take_turns, std::ref(*client));
+  threads.clear();
+  std::printf("{\"per_second\": %f}\n", count / std::chrono::duration<double>(duration).count());
+}
+
 // Measures the time from the leader's fault to the next grant. A request that went to the old
 // leader may hang, so new ones start beside it, and no client timeout adds to the result.
 void failover(Cluster& cluster, int signal) {
@@ -230,6 +272,8 @@ int main(int argc, char** argv) try {
           std::stoul(args.at(4)), std::stoul(args.at(5)), seconds(args.at(6)));
   } else if (workload == "spaced") {
     spaced(cluster, seconds(args.at(4)));
+  } else if (workload == "handoffs") {
+    handoffs(cluster, std::stoul(args.at(4)), seconds(args.at(5)));
   } else if (workload == "failover") {
     failover(cluster, std::stoi(args.at(4)));
   } else {

@@ -6,13 +6,16 @@
 
 class TenureClient final : public Client {
  public:
-  explicit TenureClient(const std::string& members)
-      : node_(connect(members)), session_(node_.session().value()) {}
+  TenureClient(const std::string& members, const char* settings)
+      : node_(connect(members, settings)), session_(node_.session().value()) {}
 
   bool call(Request request, Lock& lock) override {
     const auto session = session_.get();
-    if (request == Request::Release)
+    if (request == Request::Release || request == Request::HandOn)
       return tenure_session_release(session, key(lock), lock.token, nullptr) == TENURE_OK;
+    if (request == Request::Wait)
+      return tenure_session_acquire(session, key(lock), nullptr, kWaitMs, &lock.token, nullptr) ==
+             TENURE_OK;
     return tenure_session_try_acquire(session, key(lock), nullptr, &lock.token, nullptr) ==
            TENURE_OK;
   }
@@ -31,8 +34,10 @@ class TenureClient final : public Client {
   bool is_broken() const override { return false; }
 
  private:
-  static tenure::Node connect(const std::string& members) {
-    auto node = tenure::connect(members).value();
+  static constexpr int kWaitMs = 30'000;
+
+  static tenure::Node connect(const std::string& members, const char* settings) {
+    auto node = tenure::connect(members, {}, settings ? settings : "").value();
     node.wait_ready(std::chrono::seconds(30)).value();
     return node;
   }
