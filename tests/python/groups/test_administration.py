@@ -70,7 +70,14 @@ async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
         await api(client.groups.accept_loss("g1", "b"))
     db.crash("a", "b")
     db.start("b")
-    wait_until(lambda: replica_status(admin, "b")["data"] == "empty")
+
+    def is_back_and_empty():
+        # Until b registers again, the status has the report of its previous process.
+        replica = replica_status(admin, "b")
+        return replica["alive"] and replica["data"] == "empty"
+
+    wait_until(is_back_and_empty)
+    wait_until(lambda: admin.groups.status("g1")["state"] == "blocked")
     status = await api(client.groups.status("g1"))
     assert_matches(status, GroupStatus)
     assert (status["state"], status["primary"]) == ("blocked", None)
