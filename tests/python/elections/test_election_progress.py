@@ -7,6 +7,7 @@ from history import MAJORITY_WARNING
 from model_group import poll
 
 from cluster import paused
+from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("slow")
 
@@ -110,6 +111,7 @@ def test_unknown_in_sync_position_outranks_a_stale_one(group, unclean_election):
 @pytest.mark.suite("integration")
 @pytest.mark.parametrize("handle", ["replica", "node"])
 def test_close_with_lagging_replicas_hands_over_every_write(group, handle):
+    group["a"].close_timeout = LIMIT  # If it gave up, no replica would have the last writes.
     group.form("async")
     group.switch("bc", lag=2.0)
     group.wait_for_writes(10)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bothapis import Api
-from dictdb import Database, wait_registered
+from dictdb import NODE_SETTINGS, Database, wait_registered
 
 
 @pytest.fixture(params=["blocking", "asyncio"])
@@ -22,7 +22,7 @@ def admin(member):
 @pytest.fixture
 async def client(api, member):
     """A client without a host, in each API."""
-    node = await api.node(connect=member[1])
+    node = await api.node(connect=member[1], **NODE_SETTINGS)
     yield node
     await api(node.close())
 

@@ -36,7 +36,7 @@ def members(admin):
 async def test_group_operations(api, client, admin, db):
     groups = client.groups
     assert await api(groups.list()) == []
-    await api(groups.create("g1", ["a", "b"], primary="b"))
+    await api(groups.create("g1", ["a", "b"], primary="b", **PATIENT))
     wait_healthy(admin)
     assert db["b"].roles[0] == "b"
     assert_matches(await api(groups.list()), list[GroupStatus])
@@ -64,7 +64,7 @@ async def test_group_operations(api, client, admin, db):
 
 
 async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
-    admin.groups.create("g1", ["a", "b"])
+    admin.groups.create("g1", ["a", "b"], **PATIENT)
     db.put("key", 1)
     with pytest.raises(UnsafeError):
         await api(client.groups.accept_loss("g1", "b"))
@@ -233,7 +233,7 @@ async def test_host_reads_its_role_and_its_peers(api, client, admin, db):
     replica.start()
     wait_registered(admin, client.node_id)
     assert (replica.role(), replica.peers()) == (ReplicaRole.UNASSIGNED, [])
-    admin.groups.create("g1", [client.node_id, "a"], mode="async", primary="a")
+    admin.groups.create("g1", [client.node_id, "a"], mode="async", primary="a", **PATIENT)
     wait_until(lambda: replica.role() is ReplicaRole.REPLICA)
     wait_until(lambda: replica.peers() == [("a", "a:1", True, True)])
     wait_until(lambda: db["a"].shards.role("g1") is ReplicaRole.PRIMARY)

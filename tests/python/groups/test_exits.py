@@ -41,6 +41,8 @@ class Servers:
     def start(self, *names):
         program = [sys.executable, "-m", "tenure.demo.store"]
         program += [f"--set=exit_dir={self.exit_dir}", f"--set=session_ttl_ms={TTL_MS}"]
+        # By default, a stall of a second closes the gate.
+        program += ["--set=gate.refresh_window_ms=10000"]
         env = os.environ | {"TENURE_CONNECT": self.cluster.address}
         for name in names:
             (directory := self.root / name).mkdir(exist_ok=True)

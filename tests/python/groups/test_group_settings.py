@@ -10,6 +10,7 @@ import pytest
 import tenure
 import tenure.aio
 from dictdb import (
+    PATIENT,
     in_sync,
     wait_healthy,
     wait_registered,
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.suite("variants")
 
 HOUR = 3600
 """A timeout that never expires in a test."""
+LEASE_TTL = PATIENT["lease_ttl"]
 BOTH = ("sync", "async")
 
 
@@ -118,17 +120,17 @@ def test_altered_lease_ttl_applies_to_the_next_primary(admin, db):
     def remaining():
         return wait_until(lambda: admin.holder("tenure/group/g1")).remaining
 
-    admin.groups.create("g1", ["a", "b"])
+    admin.groups.create("g1", ["a", "b"], lease_ttl=5)
     wait_healthy(admin)
-    assert remaining() <= 2
+    assert remaining() <= 5
     admin.groups.alter("g1", lease_ttl=8)
     admin.groups.switchover("g1", timeout=LIMIT)
     assert admin.groups.status("g1")["primary_lease_ttl_ms"] == 8000
-    wait_until(lambda: remaining() > 2)
+    wait_until(lambda: remaining() > 5)
 
 
 def test_altered_lag_limit_applies_to_the_running_primary(admin, db):
-    admin.groups.create("g1", ["a", "b"], lag_limit=HOUR)
+    admin.groups.create("g1", ["a", "b"], lease_ttl=LEASE_TTL, lag_limit=HOUR)
     db.put("key", 1)
     primary = wait_until(lambda: admin.groups.status("g1")["primary"])
     db.lagging |= {"a", "b"} - {primary}
@@ -140,7 +142,9 @@ def test_altered_lag_limit_applies_to_the_running_primary(admin, db):
 
 
 def test_altered_switchover_timeout_applies_to_the_running_primary(admin, db):
-    admin.groups.create("g1", ["a", "b"], mode="async", switchover_timeout=HOUR)
+    admin.groups.create(
+        "g1", ["a", "b"], mode="async", lease_ttl=LEASE_TTL, switchover_timeout=HOUR
+    )
     primary = wait_healthy(admin)
     # Otherwise the lag limit would end the switchover too.
     admin.groups.alter("g1", switchover_timeout=0.2, lag_limit=HOUR)

@@ -21,6 +21,8 @@ from waiting import LIMIT, wait_until, wait_until_async
 pytestmark = pytest.mark.suite("integration")
 
 NAMES = ("a", "b", "c")
+LEASE_TTL = 5
+"""Long enough that a brief stall neither causes a failover nor prevents a switchover."""
 
 
 class Router:
@@ -77,7 +79,7 @@ def test_watch_follows_a_switchover_a_crash_and_a_drop(cluster, servers):
     router = Router(cluster.connect())
     assert router.watch.next(timeout=LIMIT) == []
 
-    admin.groups.create("g1", NAMES, primary="a")
+    admin.groups.create("g1", NAMES, primary="a", lease_ttl=LEASE_TTL)
     first = router.write_to_new_primary(None)
     wait_until(lambda: in_sync(admin, "g1") == set(NAMES))
     admin.groups.switchover("g1")
@@ -93,7 +95,7 @@ def test_watch_follows_a_switchover_a_crash_and_a_drop(cluster, servers):
 
 def test_watch_opens_during_an_outage_and_recovers(cluster, servers):
     admin = cluster.connect()
-    admin.groups.create("g1", NAMES, primary="a")
+    admin.groups.create("g1", NAMES, primary="a", lease_ttl=LEASE_TTL)
     wait_until(lambda: in_sync(admin, "g1") == set(NAMES))
     early = Router(cluster.connect())
     first = early.write_to_new_primary(None)

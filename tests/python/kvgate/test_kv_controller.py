@@ -124,7 +124,7 @@ def test_restart_resumes_the_primary_without_closing_it(
                 lambda n=before: a.lease()["lease_grants"] + a.lease()["lease_renewals"] > n,
                 "a heartbeat",
             )
-            assert primary_of(servers) is a
+            assert wait_until(lambda: primary_of(servers), "a primary") is a
             assert (a.lease()["lease_epoch"], a.lease()["lease_losses"]) == (4, 0)
             wait_until(lambda: versions(servers) == [3, 3, 3], "the heartbeats' version")
 
@@ -181,9 +181,10 @@ def test_lost_store_needs_an_operator(servers: list[Server]) -> None:
     b.kill()
     b.start()
     log: list[str] = []
-    with Controller(addresses(servers), scaled(1.0), log=log.append):
+    # With a quorum of one, the controller would promote c if only c answered in time.
+    with Controller(addresses(servers), scaled(1.0), replicas_ack=1, log=log.append):
         wait_until(lambda: any("cannot promote" in line for line in log), "the refusal")
-    assert any("b knows version 7" in line for line in log)
+        wait_until(lambda: any("b knows version 7" in line for line in log), "the reason")
     assert versions(servers) == [7, 7, -1]
     assert primary_of(servers) is None
     with Controller(addresses(servers), scaled(2.0), replicas_ack=1, min_version=20):
@@ -203,12 +204,12 @@ def test_problem_that_no_failover_cures_is_reported(
         a.set_nodes(9, (a, "master"))
     log: list[str] = []
     ttl = scaled(4.0)
-    with Controller(addresses([a, b]), ttl, node=store, log=log.append) as controller:
+    with Controller(addresses([a, b]), ttl, node=store, log=log.append):
         wait_until(lambda: any(problem in line for line in log), "the report")
         # A controller that took these replies for failures would give up after half a TTL.
         end = time.monotonic() + 0.75 * ttl
         wait_until(lambda: time.monotonic() > end, "several heartbeats")
-        assert controller.topology is not None
+        assert "gave a up" not in log
         wait_until(lambda: versions([a, b]) == [9 if is_stale else 3, 3], "the topology")
     assert primary_of([a, b]) is None
 

@@ -130,7 +130,11 @@ class Deployment:
 def deployment(tmp_path: Path) -> Iterator[Deployment]:
     address = f"127.0.0.1:{free_port()}"
     with tenure.Node(
-        node_id="ledger", data_dir=tmp_path / "ledger", listen=address, peers={"ledger": address}
+        node_id="ledger",
+        data_dir=tmp_path / "ledger",
+        listen=address,
+        peers={"ledger": address},
+        request_timeout=LIMIT,
     ) as ledger:
         ledger.wait_ready(timeout=LIMIT)
         servers = Deployment(tmp_path, ledger, address)
@@ -151,6 +155,14 @@ def write(server: Server, prefix: str, count: int = 50) -> set[str]:
 def keys_of(server: Server) -> set[str]:
     """Returns the keys in a server's own database, whatever its role."""
     return {key.decode() for key in server.command("KEYS", "*")}
+
+
+def kill_together(*servers: Server) -> None:
+    """Kills servers, none of which can react to the exit of another."""
+    for server in servers:
+        server.freeze()
+    for server in servers:
+        server.kill()
 
 
 def back_up(server: Server, backup: Path) -> None:
@@ -349,8 +361,7 @@ def test_replica_that_returns_first_with_an_empty_disk_is_not_elected(
 ) -> None:
     primary, replica = deployment.create(mode)
     keys = write(primary, "k")
-    primary.kill()
-    replica.kill()
+    kill_together(primary, replica)
     shutil.rmtree(replica.database)
     replica.start()
     deployment.wait_blocked(replica.name, "waiting for the log position of a")
@@ -367,8 +378,7 @@ def test_primary_that_returns_with_an_old_disk_is_not_elected(
     back_up(primary, tmp_path / "backup")
     keys |= write(primary, "new")
     deployment.wait_in_sync()
-    replica.kill()
-    primary.kill()
+    kill_together(primary, replica)
     restore(primary, tmp_path / "backup")
     primary.start()
     replica.start()
@@ -399,8 +409,7 @@ def test_accepted_loss_replaces_a_longer_log(deployment: Deployment, tmp_path: P
     kept = write(primary, "kept", 5)
     back_up(replica, tmp_path / "backup")
     write(primary, "lost")
-    primary.kill()
-    replica.kill()
+    kill_together(primary, replica)
     restore(replica, tmp_path / "backup")
     replica.start()
     deployment.wait_blocked(replica.name, "waiting for the log position of a")

@@ -288,9 +288,11 @@ def test_role_change_makes_an_in_flight_write_uncertain(
             except redis.ResponseError as error:
                 responses.append(str(error))
 
+    before = primary.sequence()
     writer = threading.Thread(target=write)
     writer.start()
-    wait_until(lambda: primary.lease()["lease_in_flight"] == 1, "the write")
+    # A write that has only taken its permit would be rejected instead.
+    wait_until(lambda: primary.sequence() > before, "the write")
     follow(primary, replica)
     writer.join(LIMIT)
     replica.thaw()
@@ -324,11 +326,12 @@ def test_a_script_writes_several_times_under_one_permit(server: Server) -> None:
         with pytest.raises(redis.ResponseError, match=BLOCKED):
             client.execute_command(*script)
         server.grant_lease(epoch=2)
-        before, entered = server.sequence(), server.lease()["lease_in_flight"]
+        before = server.sequence()
         assert client.execute_command(*script) == [b"OK", 2, 1]
         log = client.execute_command("DEBUG", "WAL-EPOCHS", before + 1, 100)
         assert [epoch for _, _, epoch in log] == [2, 2, 2], "three batches, not one"
-        assert server.lease()["lease_in_flight"] == entered
+        # The server's maintenance thread also takes a permit now and then.
+        wait_until(lambda: server.lease()["lease_in_flight"] == 0, "the permit's release")
         assert client.execute_command("EVALWRITES", 1, 2, "GET", "{s}a") == [b"2"]
         for wrong in (
             ["0", "1", "x"],

@@ -121,7 +121,7 @@ def run_past_lease_expiry(server: Server, client: redis.Redis, *command: object)
             # The gate closes shortly before the expiry, while admitted writes may still finish.
             # The TTL is reported as 0 only once the lease is gone.
             wait_until(lambda: server.lease()["lease_ttl_ms"] == 0, "the expiry")
-            wait_until(lambda: write.done() or server.lease()["lease_in_flight"], "the write")
+            wait_until(lambda: write.done() or stalled_writes(server), "the write")
             # A write that arrived after the expiry was rejected, and is sent again.
             return None if write.done() else write
 
@@ -656,9 +656,9 @@ def test_drain_waits_for_the_write_in_flight(start_server: StartServer) -> None:
     server.grant_lease(epoch=1)
     with ThreadPoolExecutor(2) as pool:
         with stalled(server):
-            in_flight = server.lease()["lease_in_flight"]
             write = pool.submit(server.command, "SET", "in", "flight")
-            wait_until(lambda: server.lease()["lease_in_flight"] > in_flight, "a write in flight")
+            # The count of permits includes those of the server's maintenance thread.
+            wait_until(lambda: stalled_writes(server), "a write in flight")
             with pytest.raises(redis.ResponseError, match="cannot drain"):
                 server.command("CLUSTERX", "DRAIN", 50)
             assert server.command("CLUSTERX", "DRAIN", "CANCEL") == b"OK"

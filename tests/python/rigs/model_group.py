@@ -82,6 +82,8 @@ class Server:
         self.output = root / f"{name}.log"
         self.options: dict[str, Any] = {}
         """Arguments of ``node.replica`` for the next start."""
+        self.close_timeout = CLOSE_TIMEOUT
+        """How long ``close`` may take, from the next start."""
         self.program: Program | None = None
         self.path.parent.mkdir()
         self.path.touch()
@@ -105,7 +107,7 @@ class Server:
             "output": str(self.output),
             "options": self.options,
             "switches": switches,
-            "close_timeout": CLOSE_TIMEOUT,
+            "close_timeout": self.close_timeout,
         }
         program.send(json.dumps(config))
 
@@ -234,6 +236,9 @@ class ModelGroup:
 
     def kill(self, names: str) -> None:
         """Kills servers at the same time."""
+        # An exit starts an election at once, which a server that is killed later could win.
+        for name in names:
+            self[name].program.signal(signal.SIGSTOP)
         for name in names:
             self[name].program.signal(signal.SIGKILL)
         for name in names:

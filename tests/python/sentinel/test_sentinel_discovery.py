@@ -121,6 +121,8 @@ def test_queries_and_events_follow_a_switchover(server, admin, protocol):
 
 def test_servers_go_down_and_the_group_is_dropped(server, admin, replicas):
     client, sentinel = server.client(), discoverer(server)
+    # The member's view may date from before the replicas caught up, when they counted as down.
+    wait_until(lambda: sentinel.discover_slaves("g") == [Y, Z])
     with client.pubsub() as subscriber:
         subscriber.psubscribe("[-+]sdown")
         next_event(subscriber)

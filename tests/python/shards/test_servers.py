@@ -301,7 +301,8 @@ def test_migrating_slots_are_visible_only_on_their_owner(elastic: ElasticCluster
             assert {*map("k{}".format, range(200)), "hash", "list", MOVED} <= before[0] | before[1]
             assert elastic.wait_primary("g2").command("CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
         assert elastic.finish(migration)["end"] == "done"
-        assert {key.decode() for key in client.scan_iter()} == before[0] | before[1]
+        # The target shows the keys once its own copy of the routing table has the cutover.
+        wait_until(lambda: {key.decode() for key in client.scan_iter()} == before[0] | before[1])
         assert client.hgetall("hash") == {b"f": b"1", b"g": b"2"}
         assert client.lrange("list", 0, -1) == [b"a", b"b"]
     assert not keys_of(elastic, "g1")

@@ -133,8 +133,8 @@ def test_stopped_primary_is_replaced(db):
     first = shards.locate(key)
     db.stop(first.node)
     db.put(key, 2)
-    second = shards.locate(key)
-    assert second.node != first.node
+    # The write was routed by another server's copy of the routing table.
+    second = wait_until(lambda: (found := shards.locate(key)).node != first.node and found)
     assert second.epoch > first.epoch
     assert db.get(key) == 2
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from cluster import Cluster
-from dictdb import HALF, PATIENT, Database, Server, primaries, two_groups
+from dictdb import HALF, PATIENT, Database, Server, primaries, two_groups, wait_healthy
 from shell import COMMAND, LONG_TIMEOUTS, start, tenure_command, values
 from waiting import LIMIT, wait_until
 
@@ -38,6 +38,9 @@ def run(db):
 
 
 def test_shards_command_lists_groups(db, run):
+    # A new group's replicas are in sync at once, but count as syncing until they have reported.
+    for group in ("g1", "g2"):
+        wait_healthy(db["s1"].node, group)
     shown = run("shard", "list")
     assert shown.returncode == 0, shown.stderr
     rows = [line.split() for line in shown.stdout.splitlines()[:3]]

@@ -461,10 +461,11 @@ def is_open(shards: tenure.shards.Shards, group: str) -> bool:
 
 
 def both_are_healthy(shards: tenure.shards.Shards) -> bool:
-    """Returns whether this server sees two groups, each with a primary and in-sync replicas."""
-    groups = shards.routing().groups
-    return len(groups) == 2 and all(
-        g.primary and all(r.in_sync for r in g.replicas) for g in groups
+    """Returns whether this server sees two groups with shards, a primary and in-sync replicas."""
+    routing = shards.routing()
+    # The elections may end before the shards are defined.
+    return len(routing.groups) == len(routing.ranges) == 2 and all(
+        g.primary and all(r.in_sync for r in g.replicas) for g in routing.groups
     )
 
 
