@@ -37,7 +37,8 @@ def client(cluster: Cluster, name: str, **settings: Any) -> Iterator[tenure.Node
 
 
 def campaign(node: tenure.Node) -> tenure.Gate:
-    gate = node.gate("orders")
+    # The maximum refresh window keeps the gate open if a busy machine stalls the process.
+    gate = node.gate("orders", refresh_window=10.0)
     gate.hold(LEASE_KEY, ttl=4 * LIMIT)
     return gate
 
@@ -79,7 +80,7 @@ def test_gate_of_a_client_shows_what_the_ledger_knows(tmp_path: Path) -> None:
         assert (row["lease_key"], row["level"], row["in_flight"]) == (LEASE_KEY, "info", None)
         assert "Gates: 1 with a lease holder that does not report" in document["health"]["text"]
         assert not document["health"]["headline"].startswith(("Healthy", "Serving", "No locks"))
-        (row,) = operator.admin.execute("SHOW GATES").dicts()
+        (row,) = wait_until(lambda: operator.admin.execute("SHOW GATES").dicts())
         assert (row["name"], row["node"], row["state"], row["lease"]) == held
         assert row["rejected"] is None
         # Each server also knows its own gate. A standby's rejections are not an outage.
@@ -106,6 +107,7 @@ def test_quorum_loss_leaves_the_gate_of_a_client_unknown(tmp_path: Path) -> None
         client(cluster, "db-1") as server,
     ):
         gate = campaign(server)
+        wait_until(gate.check, "the gate is open")
         wait_for_gates(operator, ("orders", "db-1", "unknown", "held"))
         cluster.converged()
         cluster.kill(1)

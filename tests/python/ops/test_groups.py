@@ -104,7 +104,12 @@ class Group:
         return self.client.admin.execute(f"SHOW {table}").dicts()
 
     def status(self):
-        return json.loads(self.client.ops("/status?cluster").body)
+        def complete():
+            # If the member responds late, the status has no groups, and none of their alerts.
+            status = json.loads(self.client.ops("/status?cluster").body)
+            return status if status["ledger_known"] else None
+
+        return wait_until(complete, "the status includes the ledger")
 
     def wait_healthy(self):
         def is_healthy():
@@ -171,10 +176,12 @@ def test_position_and_lag_are_shown_everywhere(group):
     status = group.status()
     assert status["shards"] is None
     assert status["groups"][0]["replicas"][2]["position"] == {"epoch": epoch, "offset": 0}
-    metrics = group.client.ops("/metrics").body.splitlines()
-    assert 'tenure_replica_lag_offset{group="orders",node="c"} 30.0' in metrics
-    assert 'tenure_replica_in_sync{group="orders",node="c"} 0.0' in metrics
-    assert 'tenure_group_mode{group="orders",mode="async"} 1.0' in metrics
+    samples = {
+        'tenure_replica_lag_offset{group="orders",node="c"} 30.0',
+        'tenure_replica_in_sync{group="orders",node="c"} 0.0',
+        'tenure_group_mode{group="orders",mode="async"} 1.0',
+    }
+    wait_until(lambda: samples <= set(group.client.ops("/metrics").body.splitlines()))
 
     rejected = group.run("group", "switchover", "orders", "--to", "c")
     assert (rejected.returncode, "not in sync" in rejected.stderr) == (1, True)

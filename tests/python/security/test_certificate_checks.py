@@ -219,7 +219,10 @@ def test_renewed_client_is_never_refused_for_its_old_certificate(member):
         member.reload()
         stale = {name: old / Path(path).name for name, path in files.items()}
         with tenure.connect(member.address, node_id="db", **stale) as other:
+            # The member admits this client until it has handled the signal.
+            wait_until(lambda: not has_access(other))
             wait_for_refusal(other)
+            other.close(timeout=LIMIT)
         client.acquire("k", timeout=LIMIT).release()
 
 

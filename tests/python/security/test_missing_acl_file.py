@@ -14,7 +14,7 @@ import tenure
 from certs import TlsCluster
 from cluster import FAIL_FAST, PATIENT, Cluster, free_address
 from sentinelserver import SentinelServer
-from shell import STATUS_TIMEOUT, run_until, tenure_command
+from shell import LONG_TIMEOUTS, STATUS_TIMEOUT, run_until, tenure_command
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -42,7 +42,9 @@ def restart(cluster, index, **settings):
 
 def lead(cluster, index):
     def is_leader():
-        cluster[index].admin.transfer_leader(cluster.names[index])
+        # The leader may still consider a member unreachable that has only just restarted.
+        with contextlib.suppress(tenure.errors.UnsafeError):
+            cluster[index].admin.transfer_leader(cluster.names[index])
         return cluster.leader() == index
 
     wait_until(is_leader)
@@ -56,7 +58,7 @@ def connect(cluster, name, index):
 
 def options(cluster, name, index):
     settings = {"connect": cluster[index].address, "node_id": name, **cluster.ca.client(name)}
-    return [f"--set={key}={value}" for key, value in settings.items()]
+    return [*LONG_TIMEOUTS, *(f"--set={key}={value}" for key, value in settings.items())]
 
 
 def assert_closed(cluster, index):
@@ -80,7 +82,7 @@ def test_member_without_the_file_uses_the_recorded_one(cluster):
     restart(cluster, 2, acl_file=None)
     lead(cluster, 2)
     assert_closed(cluster, 2)
-    assert "uses the file that the cluster has recorded" in cluster[2].log.read_text()
+    wait_until(lambda: "uses the file that the cluster has recorded" in cluster[2].log.read_text())
     # The other members still have the file, to which this command returns.
     with connect(cluster, "ops", 2) as ops:
         ops.admin.set_acl("")
@@ -136,8 +138,11 @@ def test_restarted_member_serves_nobody_until_it_has_caught_up(tmp_path, acl):
         # A member persists its commit position only every 64 entries.
         for _ in range(64):
             cluster[2].release(cluster[2].acquire("secret"))
+        cluster.converged()
         cluster[2].shutdown()
         wait_until(lambda: cluster[0].admin.set_acl(acl) is None)
+        # The client may fail over to either of the others, so both must have applied the ACL.
+        cluster.converged()
         for index in range(2):
             cluster.pause(index)
         cluster.restart(2, wait=False, ops_listen=ops)

@@ -480,6 +480,8 @@ def test_client_at_its_quota_does_not_affect_others(tmp_path: Path) -> None:
         with contextlib.ExitStack() as stack:
             greedy = stack.enter_context(connect(cluster, "greedy"))
             other = stack.enter_context(connect(cluster, "other"))
+            # The default session must be open before the others use up the quota.
+            greedy.wait_ready(timeout=LIMIT)
             other.wait_ready(timeout=LIMIT)
             sessions, grants = [], []
 

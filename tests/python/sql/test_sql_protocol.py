@@ -56,14 +56,16 @@ def sqlstate_of(run, *arguments) -> str | None:
 
 
 def test_show_is_equivalent_to_select(connection):
+    def columns(query):
+        def attempt():
+            # The server cannot list the gates if the member responds late.
+            with contextlib.suppress(psycopg.errors.CannotConnectNow):
+                return connection.execute(query).description
+
+        return [(column.name, column.type_code) for column in wait_until(attempt, query)]
+
     for name, *_ in _core.tables():
-        shown = connection.execute(f"SHOW {name}")
-        selected = connection.execute(f"SELECT * FROM tenure.{name}")
-        columns = [
-            [(column.name, column.type_code) for column in cursor.description]
-            for cursor in (shown, selected)
-        ]
-        assert columns[0] == columns[1], name
+        assert columns(f"SHOW {name}") == columns(f"SELECT * FROM tenure.{name}"), name
     row = connection.execute("SELECT key, mode, waiters FROM tenure.locks").fetchone()
     assert row == ("orders/it's", "exclusive", 0)
     assert connection.execute("SHOW LOCKS LIKE 'orders/%'").fetchone()[1] == "orders/it's"

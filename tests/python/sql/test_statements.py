@@ -126,7 +126,9 @@ def test_every_table_is_shown(member):
     with tenure.connect(address, node_id="b", request_timeout=LIMIT) as client:
         for process in (node, client):
             for name, *_ in _core.tables():
-                assert process.admin.execute(f"SHOW {name}").tag == "SHOW"
+                # A client cannot list the gates if the member responds late.
+                tag = wait_until(lambda p=process, n=name: p.admin.execute(f"SHOW {n}").tag)
+                assert tag == "SHOW"
         (peer,) = client.admin.execute("SHOW PEERS").dicts()
     assert (peer["node"], peer["peer"], peer["address"]) == ("b", "a", address)
 

@@ -95,11 +95,12 @@ def test_only_the_operator_finishes_the_upgrade_that_forced_releases_need(name, 
             return node.status()["ledger_level"][0]
 
         assert level_after_evicting("first") == 3
-        small = node.acquire("before", timeout=LIMIT).token
+        before = node.acquire("before", timeout=LIMIT)
         wait_until(lambda: node.admin.finish_upgrade() is None, "every member is connected")
         assert level_after_evicting("second") == node.status()["level"]
         # Only now do the tokens follow the clock.
-        assert small < 1 << 32 < 1 << 50 < node.acquire("after", timeout=LIMIT).token
+        after = node.acquire("after", timeout=LIMIT)
+        assert before.token < 1 << 32 < 1 << 50 < after.token
 
 
 def contents(path):

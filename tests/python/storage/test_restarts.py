@@ -161,7 +161,9 @@ def test_first_start_and_clean_restart_log_no_warning(start, location):
     for _ in range(2):
         result = start(LOGGED, *location).wait()
         assert result.code == 0
-        assert [text for text in ("not closed cleanly", "WARNING") if text in result.err] == []
+        # A member warns of every step that takes over 0.1 s, which is normal on a busy machine.
+        log = "\n".join(line for line in result.err.splitlines() if "a slow step" not in line)
+        assert [text for text in ("not closed cleanly", "WARNING") if text in log] == []
 
 
 EXHAUST_DESCRIPTORS = (
