@@ -131,7 +131,7 @@ int main(int argc, char** argv) {
     const char* expected;
   } wrong[] = {{FAILS, "catalog unavailable"},
                {TWICE, "twice"},
-               {INVALID_UTF8, "node"},
+               {INVALID_UTF8, "node: invalid utf-8"},
                {MISALIGNED, "aligned"},
                {TOO_MANY, "limit of 1024"}};
   for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {

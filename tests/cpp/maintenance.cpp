@@ -167,7 +167,8 @@ int main(int argc, char** argv) {
         if (level == tenure::LogLevel::Debug && text.find("lock held by") != std::string_view::npos)
           lines.emplace_back(text);
       }));
-  auto node = argc > 1 ? tenure::connect(argv[1]) : tenure::Node::open();
+  auto node =
+      argc > 1 ? tenure::connect(argv[1], {{"request_timeout_ms", "60000"}}) : tenure::Node::open();
   CHECK(node);
   DatabaseMaintenanceOrchestrator o(*node);
   CHECK(!o.isRunning() && !o.getStatus() && !o.triggerNow("a"));

@@ -121,7 +121,8 @@ int main() {
                             return {};
                           }));
   auto nightly = singleton("nightly", "compaction");
-  nightly.cron = "0 3 * * *";
+  // A daily tick could fall into the test, and its run would lack the parameters.
+  nightly.cron = "0 3 1 1 *";
   CHECK(orchestrator.schedule(nightly, 0));
   auto stale = orchestrator.schedule(nightly, 0);
   CHECK(!stale && stale.error().status() == tenure::Status::Exists);

@@ -335,13 +335,14 @@ def test_schedules_command_inspects_and_controls_schedules(member):
             if fail.is_set():
                 raise OSError("disk full")
 
+        # A daily tick could fall into the test, and add a run.
         orch.schedule(
-            "nightly", "compaction", cron="0 3 * * *", zone="Europe/Berlin", scope="singleton"
+            "nightly", "compaction", cron="0 3 1 1 *", zone="Europe/Berlin", scope="singleton"
         )
         (row,) = values(tenure_command("schedule", "--json", *at, "list").stdout)
         assert (row["id"], row["fires"], row["tasks"], row["paused"]) == (
             "nightly",
-            "0 3 * * *",
+            "0 3 1 1 *",
             "compaction",
             False,
         )
@@ -349,7 +350,7 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         assert fires == sorted(fires)
         assert len(fires) == 3
         assert fires[0] == orch.next_fires("nightly", 1)[0].isoformat()
-        assert "cron: 0 3 * * *" in tenure_command("schedule", *at, "show", "nightly").stdout
+        assert "cron: 0 3 1 1 *" in tenure_command("schedule", *at, "show", "nightly").stdout
         done = tenure_command("schedule", *at, "run", "nightly", "--wait")
         assert (done.returncode, done.stdout.splitlines()[-1].split(": ")[1]) == (
             0,
@@ -430,6 +431,8 @@ def test_limit_is_raised_on_a_durable_node_which_warns_of_its_setting(tmp_path, 
         with contextlib.ExitStack() as stack:
             for key in range(20):
                 stack.enter_context(node.lock(str(key)))
+        # Another thread delivers this node's warnings, which must not count as the next node's.
+        wait_until(lambda: "max_locks" in caplog.text and "max_waiters_per_key" in caplog.text)
     caplog.clear()
     with tenure.Node(data_dir=tmp_path, max_waiters_per_key=3, max_locks=20) as node:
         assert waiters_admitted(node.session) == 2

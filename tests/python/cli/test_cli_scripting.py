@@ -156,9 +156,11 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         killed, stopped = cluster.others(cluster.leader())
         cluster.kill(killed)
         # Status 69 means that an election is in progress. A new leader then has to measure the
-        # members' health.
+        # members' health. A member that has stalled counts as lagging for a moment.
         one = run_until(
-            lambda result: result.returncode != 69 and '"unknown"' not in result.stdout,
+            lambda done: (
+                done.returncode != 69 and not re.search('"(unknown|lagging)"', done.stdout)
+            ),
             *("member", "list", "--json", *STATUS_TIMEOUT, *at),
         )
         states = {row["name"]: row["state"] for row in values(one.stdout)}
@@ -224,7 +226,9 @@ def test_dev_node_starts_and_cleans_up(tmp_path):
         server.send_signal(signal.SIGTERM)
         _, err = server.communicate(timeout=LIMIT)
     assert server.returncode == 0
-    assert {line.split()[1] for line in err.splitlines()} == {"INFO"}, err
+    # On a busy machine, the member rightly warns of a slow step.
+    lines = [line for line in err.splitlines() if "a slow step" not in line]
+    assert {line.split()[1] for line in lines} == {"INFO"}, err
     assert not list(tmp_path.iterdir()), "the temporary directory is removed"
     assert "--peers" in tenure_command("node", "--dev", "--peers", f"a={address}").stderr
 

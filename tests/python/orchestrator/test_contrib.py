@@ -533,4 +533,6 @@ def test_apscheduler_reports_a_claimed_run_that_cannot_start(node):
     scheduler.start()
     scheduler.add_job(print, id="job", misfire_grace_time=None)
     assert missed.get(timeout=LIMIT).job_id == "job"
+    # APScheduler's thread raises an exception if a shutdown precedes its removal of the job.
+    wait_until(lambda: not scheduler.get_jobs())
     scheduler.shutdown()

@@ -16,7 +16,7 @@ import pytest
 import tenure
 import tenure.aio
 from cluster import Cluster, free_address
-from shell import LONG_TIMEOUTS, tenure_command, values
+from shell import LONG_TIMEOUTS, STATUS_TIMEOUT, tenure_command, values
 from sweep import SEED
 from waiting import LIMIT, scaled, wait_until
 
@@ -248,8 +248,8 @@ def test_machine_that_is_ahead_of_the_zone_data_names_the_disagreement(service, 
     assert (rejected.returncode, rejected.stdout) == (64, "")
     conflict = "Asia/Tokyo is UTC+10 on this machine, but UTC+09 in Tenure's zone data"
     assert conflict in rejected.stderr
-    assert conflict in job.run("status", TZ="Asia/Tokyo").stdout
-    assert "zone" not in job.run("status", TZ="Etc/UTC").stdout
+    assert conflict in job.run("status", *STATUS_TIMEOUT, TZ="Asia/Tokyo").stdout
+    assert "zone" not in job.run("status", *STATUS_TIMEOUT, TZ="Etc/UTC").stdout
     assert "Etc/GMT-10" in rejected.stderr
     repeated = [job.start("--zone", "Etc/GMT-10", TZ="Asia/Tokyo") for _ in range(2)]
     assert [(run.returncode, run.stdout) for run in repeated] == [(0, "ran\n"), (0, "")]

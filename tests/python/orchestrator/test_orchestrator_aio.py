@@ -99,7 +99,9 @@ def test_coroutines_work_as_precondition_and_topology_callbacks():
             return {"x": [node.node_id], "y": ["elsewhere"]}
 
         orch.set_topology(topology)
-        await orch.schedule("e", "work", scope={"each_target": {}}, every=1)
+        # With ticks, the target that no worker holds would soon miss one, and spoil the health.
+        await orch.schedule("e", "work", scope={"each_target": {}})
+        await orch.run_now("e", target="x")
         await done.wait()
         assert (await orch.status())["targets"] == {"e": {"count": 2, "failure": None}}
         assert (await orch.health())["status"] == "healthy"

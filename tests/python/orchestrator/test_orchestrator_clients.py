@@ -94,7 +94,8 @@ def test_generated_name_is_a_target_only_while_its_client_runs(member):
             wait_until(lambda: started.get(timeout=LIMIT)[0] == client.node_id)
     wait_until(lambda: not workers(admin))
     assert list(admin.get("s")["watermarks"]) == ["named"]
-    assert {run["target"] for run in admin.runs()} <= {"named"}
+    # A run that was assigned just before its client left stays until the time to accept it is over.
+    wait_until(lambda: {run["target"] for run in admin.runs()} <= {"named"})
 
 
 def test_generated_name_that_returns_gets_its_watermark_back(member):

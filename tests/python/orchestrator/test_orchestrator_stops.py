@@ -133,7 +133,8 @@ def test_coroutine_is_signaled_and_then_cancelled_at_its_time_limit(fields):
     seen = []
     with tenure.Node() as node, node.orchestrator() as orch:
         orch.task("poll")(hang(seen))
-        orch.schedule("poll", "poll", scope="singleton", max_runtime=0.1, **fields)
+        # The limit of a whole attempt could expire before the handler is called.
+        orch.schedule("poll", {"kind": "poll", "max_runtime": 0.1}, scope="singleton", **fields)
         orch.run_now("poll")
         wait_until(lambda: seen == ["started", "timed_out"], "the cancellation")
 

@@ -132,9 +132,10 @@ def test_program_is_not_started_if_its_status_would_be_lost(node):
 
 
 def test_cancellation_lets_the_children_clean_up(node, tmp_path):
+    # `timeout` repeats the signal, which could kill a `touch`.
     orch, script = (
         node.orchestrator(),
-        Script(tmp_path, "trap 'trap : TERM; sleep 0.3; touch clean; exit' TERM"),
+        Script(tmp_path, "trap 'trap : TERM; sleep 0.3; echo >clean; exit' TERM"),
     )
     run, results = start(orch, script.argv, grace=LONG_GRACE)
     wait_until(script.has_started, "the program")

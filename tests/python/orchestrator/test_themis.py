@@ -182,7 +182,7 @@ def count_runs_per_tick(open_orchestrator, done):
         wait_until(lambda: done(list(runs.values())), "enough runs")
     finally:
         for orch in orchestrators:
-            orch.close()
+            orch.close(timeout=LIMIT)
     return runs
 
 
