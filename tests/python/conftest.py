@@ -131,10 +131,9 @@ def program() -> Callable[..., subprocess.CompletedProcess[str]]:
         result = subprocess.run(
             command, capture_output=True, text=True, timeout=seconds, check=False, cwd=cwd
         )
-        # asyncio logs every callback that takes over 0.1 s, which is normal on a busy machine.
-        result.stderr = re.sub(
-            r"^Executing <.* took [\d.]+ seconds\n", "", result.stderr, flags=re.M
-        )
+        # asyncio and members log every step that takes over 0.1 s, as on any busy machine.
+        slow_step = r"^(Executing <.* took [\d.]+ seconds|.*a slow step has delayed.*)\n"
+        result.stderr = re.sub(slow_step, "", result.stderr, flags=re.M)
         return result
 
     return run

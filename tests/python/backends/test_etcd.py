@@ -20,9 +20,9 @@ def test_gate_passes_to_the_next_node_although_an_endpoint_is_down(tmp_path: Pat
     with etcd(tmp_path) as address:
         endpoints = [f"http://{free_address()}", address]
         with tenure.Node(etcd=endpoints, node_id="b") as b:
-            second = b.gate("writes")
+            second = b.gate("writes", refresh_window=10)
             with tenure.Node(etcd=endpoints, node_id="a") as a:
-                first = a.gate("writes")
+                first = a.gate("writes", refresh_window=10)
                 first.hold("primary")
                 wait_until(first.check, "the first gate opens")
                 epoch = first.require()

@@ -474,12 +474,18 @@ from locktable import Table, Fenced
 
 class Hangs(Fenced):
     def renew(self, key, token, ttl, timeout):
-        threading.Event().wait()
+        responds.wait()
+        return super().renew(key, token, ttl, timeout)
     def release(self, key, token, timeout):
-        threading.Event().wait()
+        responds.wait()
+        return super().release(key, token, timeout)
 
+# After a stall, the node renews the grant before it returns it, so that renewal must not hang.
+responds = threading.Event()
+responds.set()
 node = tenure.Node(lock_service=Hangs(Table(), "n1"), request_timeout=600)
 grant = node.acquire("k", ttl=0.5)
+responds.clear()
 time.sleep(0.3)
 print("exiting", flush=True)
 """
@@ -552,12 +558,12 @@ def test_forked_child_cannot_use_or_release_the_parents_locks(program, monkeypat
 
 
 @pytest.fixture(
-    scope="module",
     params=[
         pytest.param(language, marks=pytest.mark.suite("integration")) for language in ("c", "c++")
     ],
 )
 def plugin(request, tmp_path_factory):
+    """A copy for one test, because the services of an earlier test may not be freed yet."""
     return compiled(request.param, tmp_path_factory)
 
 

@@ -50,8 +50,8 @@ def test_gate_is_closed_until_it_is_granted_a_lease(gate):
 
 def test_renewal_does_not_undo_a_rejected_precommit(gate):
     def start_write():
-        send_heartbeat(gate, ttl=0.2)
         with contextlib.suppress(tenure.DeniedError):
+            send_heartbeat(gate, ttl=0.2)
             return gate.enter()
 
     permit = wait_until(start_write)
@@ -62,15 +62,20 @@ def test_renewal_does_not_undo_a_rejected_precommit(gate):
     assert not permit.finish()
 
 
-def test_write_that_outlasts_its_lease_is_uncertain(gate):
+def test_write_that_outlasts_its_lease_is_uncertain(node, gate):
+    kinds = []
+    node.on_event(lambda event: kinds.append(event.kind))
+
     def start_two_writes():
-        send_heartbeat(gate, ttl=0.2)
-        # The lease may expire before both writes are admitted.
+        # The lease may expire before it is accepted, or before both writes are admitted.
         with contextlib.suppress(tenure.DeniedError):
+            send_heartbeat(gate, ttl=0.2)
             return gate.enter(), gate.write()
 
     late, write = wait_until(start_two_writes)
     with pytest.raises(tenure.UncertainError) as uncertain, write as permit:
+        # Until the lease has ended, a late refresh can open the gate again.
+        wait_until(lambda: "gate_overrun" in kinds)
         wait_until(lambda: not gate.check())
         wait_until(lambda: permit.precommit() is tenure.Verdict.UNCERTAIN)
     assert uncertain.value.token == 1

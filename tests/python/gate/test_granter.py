@@ -73,8 +73,8 @@ def test_acknowledged_step_down_allows_immediate_promotion():
         assert granter.promote("shard", "b") == 8
 
 
-def test_lease_without_a_nonce_needs_one_that_the_holder_kept():
-    with tenure.Node() as controller, tenure.Node() as server, server.gate("master") as gate:
+def test_lease_without_a_nonce_needs_one_that_the_holder_kept(node):
+    with tenure.Node() as controller, node.gate("master") as gate:
         granter = controller.granter("controller")
         granter.promote("shard", "a")
         kept = gate.next_nonce()

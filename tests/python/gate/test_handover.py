@@ -28,7 +28,7 @@ def candidate(request, tmp_path):
         def start(name: str) -> tenure.Gate:
             node = stack.enter_context(tenure.Node(node_id=name, **settings))
             node.wait_ready(timeout=LIMIT)
-            gate = node.gate()
+            gate = node.gate(refresh_window=10)
             gate.campaign(KEY)
             return gate
 

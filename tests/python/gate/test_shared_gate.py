@@ -37,7 +37,7 @@ node = tenure.Node(gate_refresh_window=10)
 gate = node.gate()
 gate.share(shared)
 gate.hold("primary")
-gate.wait()
+wait_until(shared.check)
 inherited = shared.write(0)
 
 def work():

@@ -221,7 +221,8 @@ def test_lock_loss_is_logged_and_a_clean_start_logs_no_warning(
         member.wait_ready(timeout=LIMIT)
         wait_until(gate.check, "the gate opens")
         warnings = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
-        assert warnings == []
+        # A member also warns if the machine has stalled one of its steps for 0.1 s.
+        assert [warning for warning in warnings if "a slow step" not in warning] == []
         assert logged("not closed cleanly") == []
         grant = client.acquire("precious", ttl=60)
         client.force_release("precious")
@@ -244,7 +245,7 @@ def test_standby_gate_reports_the_lease_holder_and_its_metadata(service) -> None
         second.hold("master", metadata=b"10.0.0.2:6379")
         expected = tenure.Leader("one", first.require(), b"10.0.0.1:6379")
         wait_until(lambda: second.leader() == expected, "the standby sees the holder")
-        assert first.leader() == expected
+        wait_until(lambda: first.leader() == expected, "the holder sees itself")
         assert (first.leader().is_self, second.leader().is_self) == (True, False)
         assert (second.status()["holder_hint"], first.status()["holder_hint"]) == ("one", None)
         first.resign(timeout=LIMIT)

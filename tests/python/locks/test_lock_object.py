@@ -15,7 +15,7 @@ from waiting import wait_until_async
 pytestmark = pytest.mark.suite("variants")
 
 
-async def test_acquire_release_and_reuse(api, any_node):
+async def test_acquire_release_and_reuse(api, any_node, answered):
     lock, rival = any_node.lock("k"), any_node.lock("k", timeout=0.01)
     for _ in range(2):
         assert (await api(lock.locked()), lock.grant) == (False, None)
@@ -23,7 +23,7 @@ async def test_acquire_release_and_reuse(api, any_node):
         assert lock.grant.token == (await api(any_node.holder("k"))).token
         assert await api(rival.locked())
         assert await api(rival.acquire(blocking=False)) is False
-        assert await api(rival.acquire()) is False
+        assert await answered(rival.acquire) is False
         with pytest.raises(RuntimeError, match="'k'"):
             await api(rival.release())
         await api(lock.release())

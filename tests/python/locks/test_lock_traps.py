@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import gc
+import itertools
 import threading
 import weakref
 
@@ -22,6 +24,8 @@ IGNORE_DROPPED = pytest.mark.filterwarnings("ignore:lock .* is still held")
 
 async def test_dropped_grant_stays_held_until_released_by_key(api, any_node):
     node = any_node
+    # Otherwise the warnings about the garbage of other tests would count.
+    gc.collect()
     with pytest.warns(RuntimeWarning) as warned:
         assert await api(node.try_acquire("a"))
         await api(node.acquire("b"))
@@ -207,14 +211,15 @@ async def test_loss_is_recorded_when_the_block_raises(api, any_node):
 
 
 @pytest.mark.parametrize("timeout", [0, 0.0001, 0.001, 0.005, 5])
-async def test_short_timeout_acquires_a_free_lock(api, any_node, timeout):
-    for number in range(10):
-        grant = await api(any_node.acquire(f"free/{number}", timeout=timeout))
+async def test_short_timeout_acquires_a_free_lock(api, any_node, answered, timeout):
+    keys = (f"free/{number}" for number in itertools.count())
+    for _ in range(10):
+        grant = await answered(lambda: any_node.acquire(next(keys), timeout=timeout))
         await api(grant.release())
     assert await api.collect(any_node.locks("free/")) == []
 
 
-async def test_only_lock_requests_raise_lock_timeout(api, any_node):
+async def test_only_lock_requests_raise_lock_timeout(api, any_node, answered):
     node = any_node
     async with api.enter(node.lock("k")):
         for timeout in (0, 0.01):
@@ -224,7 +229,7 @@ async def test_only_lock_requests_raise_lock_timeout(api, any_node):
                 lambda timeout: node.election("k").campaign(timeout=timeout),
             ):
                 with pytest.raises(tenure.LockTimeout) as raised:
-                    await api(request(timeout))
+                    await answered(functools.partial(request, timeout))
                 assert raised.value.key == "k"
     gate = await api(node.gate(start_open=True, refresh_window=10))
     permit = gate.enter()

@@ -25,13 +25,13 @@ async def node(request, tmp_path):
         await node.close(timeout=LIMIT)
 
 
-async def test_basic_lock_operations(node):
+async def test_basic_lock_operations(node, answered):
     assert node.node_id == "n1"
     grant = await node.try_acquire("k", ttl=60)
     assert grant is not None
     assert await node.try_acquire("k") is None
     with pytest.raises(tenure.LockTimeout):
-        await node.acquire("k", timeout=0.05)
+        await answered(lambda: node.acquire("k", timeout=0.05))
     with pytest.raises(tenure.LockTimeout):
         await node.acquire("k", timeout=0)
     assert (await node.holder("k")).token == grant.token

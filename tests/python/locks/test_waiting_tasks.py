@@ -57,11 +57,11 @@ async def test_sessions_take_turns_and_serve_their_tasks_in_order(connect):
     assert served == [(session, task) for task in range(TASKS) for session in range(3)]
 
 
-async def test_waits_behind_the_first_time_out_as_busy(connect):
+async def test_waits_behind_the_first_time_out_as_busy(connect, answered):
     async with connect() as node:
         async with await node.acquire("timeouts", timeout=LIMIT) as held:
             (first,) = await start([node.acquire("timeouts")])
-            waits = [node.acquire("timeouts", timeout=0.2) for _ in range(TASKS)]
+            waits = [answered(lambda: node.acquire("timeouts", timeout=0.2)) for _ in range(TASKS)]
             errors = await asyncio.gather(*waits, return_exceptions=True)
             assert {type(error) for error in errors} == {tenure.LockTimeout}
             assert f"token {held.token}" in str(errors[-1])

@@ -154,7 +154,8 @@ def test_election_campaign_proclaim_observe_and_resign(node):
             leadership.proclaim("second")
             assert leaders.next(timeout=LIMIT)[0].value == b"second"
             with pytest.raises(tenure.LockTimeout):
-                rival_election.campaign(timeout=0.01)
+                # A stall of a second makes the call fail as unavailable instead.
+                wait_until(lambda: rival_election.campaign(timeout=0.01))
             won = []
             thread = threading.Thread(target=lambda: won.append(rival_election.campaign("third")))
             thread.start()

@@ -30,9 +30,10 @@ LONG_TIMEOUTS = {"request_timeout": 600.0, "session_ttl": 600.0}
 STOPPED_CLUSTER = """
 node = tenure.connect(sys.argv[1], node_id="c", **LONG_TIMEOUTS)
 node.wait_ready(timeout=60)
-grant, other = node.acquire("k"), node.session("other")
-other.acquire("n")
-granter, orch, shards = node.granter("controller"), node.orchestrator(), node.shards()
+# Nothing is renewed while the cluster is stopped, and a call on an expired lease would not block.
+grant, other = node.acquire("k", ttl=600), node.session("other", ttl=600)
+other.acquire("n", ttl=600)
+granter, orch, shards = node.granter("controller", ttl=600), node.orchestrator(), node.shards()
 unconnected = tenure.connect("127.0.0.1:1", **LONG_TIMEOUTS)
 print("ready")
 input()
