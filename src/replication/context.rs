@@ -74,6 +74,17 @@ pub(super) enum SharedInput {
     SwitchoverSlot,
 }
 
+/// What an input requires of its group in the next poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FollowUp {
+    Nothing,
+    /// See `ReplicaMachine::look`.
+    Look,
+    /// A report of the replica's position.
+    Report,
+    Step,
+}
+
 /// What the table shows of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RegisteredHost {
@@ -210,9 +221,9 @@ impl<'a> PollContext<'a> {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Requests a call of `ReplicaMachine::look` at `at`.
+    /// Requests a call of `ReplicaMachine::look` no later than `at`.
     pub(super) fn look_at(&mut self, at: LocalTime) {
-        self.look = Some(at);
+        self.look = Some(self.look.map_or(at, |look| look.min(at)));
     }
 
     /// Returns whether `at` has been reached. If not, requests a step at that time.

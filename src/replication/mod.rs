@@ -20,7 +20,6 @@ mod group;
 mod latency;
 mod options;
 mod remedy;
-mod reports;
 mod runtime;
 mod shard;
 mod status;

@@ -28,9 +28,14 @@ pub struct TableScope {
 impl TableScope {
     /// Returns a row without the hosts that do not concern the reader.
     fn restrict(&self, node: &NodeRow) -> TableRow {
+        // Both lists are sorted by group, so one pass over them finds the groups in common.
+        let mut groups = self.groups.keys().take(REPLICA_HOSTS_MAX).peekable();
         let is_relevant = |host: &&HostSpec| {
-            node.name == self.node
-                || host.group.as_ref().is_none_or(|group| self.groups.contains_key(group))
+            let Some(group) = host.group.as_ref().filter(|_| node.name != self.node) else {
+                return true;
+            };
+            while groups.next_if(|other| *other < group).is_some() {}
+            groups.peek() == Some(&group)
         };
         // Cloning the whole row would also copy the hundreds of hosts that are left out.
         let spec = NodeSpec {
@@ -97,12 +102,9 @@ impl ReplicationTable {
         )
     }
 
-    /// Applies the answer to a scope, and discards the rows outside it.
-    pub fn put_scope(&mut self, scope: &TableScope, rows: Vec<TableRow>) {
-        for id in Vec::from_iter(self.migrations.keys().copied()) {
-            self.remove_migration(id);
-        }
-        rows.into_iter().for_each(|row| self.put(row));
+    /// Discards the groups and the nodes outside a scope. Returns whether there were any.
+    pub fn discard_outside(&mut self, scope: &TableScope) -> bool {
+        let before = (self.groups.len(), self.nodes.len());
         let groups = self.groups.values().filter(|group| !scope.groups.contains_key(&group.name));
         for id in Vec::from_iter(groups.map(|group| group.id)) {
             self.put(TableRow::GroupDeleted(id));
@@ -112,5 +114,6 @@ impl ReplicationTable {
         for node in Vec::from_iter(nodes.cloned()) {
             self.put(TableRow::NodeDeleted(node));
         }
+        before != (self.groups.len(), self.nodes.len())
     }
 }

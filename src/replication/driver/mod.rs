@@ -10,6 +10,7 @@
 //! positions that its replicas have reported.
 
 mod poll;
+mod reports;
 mod slots;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -25,7 +26,7 @@ use super::batch::BatchQueue;
 use super::calls::{CallCompletion, CallLane, CallTable};
 use super::command::{CallId, CallResult, HostCall};
 use super::context::{
-    CloseDeadlines, GroupPrimary, ImportBatch, SharedInput, overlap, truncate_note,
+    CloseDeadlines, FollowUp, GroupPrimary, ImportBatch, SharedInput, overlap, truncate_note,
 };
 use super::exchange::{
     PrimaryStanding, Promise, PromiseExchange, PromiseReceipt, PromiseRequest, PromiseResponse,
@@ -34,6 +35,7 @@ use super::exchange::{
 use super::group::acks::{AckRule, WritePaths};
 use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
+use super::group::sampler::ReportUrgency;
 use super::latency::{LedgerLatency, is_too_slow};
 use super::options::ReplicationOptions;
 use super::shard::migration::MigrationMachine;
@@ -74,8 +76,9 @@ pub struct ReplicationDriver {
     name: String,
     options: ReplicationOptions,
     table: ReplicationTable,
-    /// Counts the changes of `table`. A read of a scope can add rows at the same revision.
-    table_version: u64,
+    /// Increases whenever the *layout* may have changed: which hosts exist, here and in `table`,
+    /// and which groups they belong to. A change of a group's roles alone does not count.
+    layout_version: u64,
     /// Both clocks at the last table read; `None` until the first read.
     clock: Option<(LedgerTime, LocalTime)>,
     /// The primaries, by group name.
@@ -154,6 +157,7 @@ impl ReplicationDriver {
     pub fn add_host(&mut self, spec: HostSpec) {
         self.wakeups.wake_host(spec.group.as_deref(), &self.slots);
         self.registration.add_host(spec);
+        self.change_layout();
     }
 
     /// Forgets the replica host of `group`, whose gate has been shut down.
@@ -161,6 +165,11 @@ impl ReplicationDriver {
         self.registration.hosts.retain(|host| host.spec.group.as_deref() != Some(group));
         self.remove_group(group);
         self.calls.abandon_callbacks(group);
+        self.change_layout();
+    }
+
+    fn change_layout(&mut self) {
+        self.layout_version += 1;
         self.wakeups.wake_node();
     }
 
@@ -352,7 +361,7 @@ impl ReplicationDriver {
     pub fn replace(&mut self, table: ReplicationTable, clock: LedgerTime, now: LocalTime) {
         if table.rev >= self.table.rev {
             self.wakeups.wake_all();
-            self.table_version += 1;
+            self.change_layout();
             self.table = table;
             self.clock = Some((clock, now));
             self.update_primaries();
@@ -366,7 +375,13 @@ impl ReplicationDriver {
             return;
         }
         self.wakeups.wake_readers(&page.rows, &self.table, &self.name, &self.slots);
+        if self.registration.awaits_table_after(self.table.rev) {
+            self.wakeups.wake_node();
+        }
         for row in page.rows {
+            if changes_layout(&self.table, &row) {
+                self.change_layout();
+            }
             let group = match &row {
                 TableRow::Group(group) => Some(group.name.clone()),
                 TableRow::GroupDeleted(id) => Some(self.table.group_name(*id).to_owned()),
@@ -376,18 +391,20 @@ impl ReplicationDriver {
             group.into_iter().for_each(|group| self.update_primary(group));
         }
         self.table.rev = page.rev;
-        self.table_version += 1;
         self.clock = Some((page.clock, now));
     }
 
     /// Applies the answer to `scope`. Ignores a page that is older than the local table.
-    pub fn update_scope(&mut self, scope: &TableScope, page: TablePage, now: LocalTime) {
-        if page.rev >= self.table.rev {
-            self.wakeups.wake_readers(&page.rows, &self.table, &self.name, &self.slots);
-            self.table.put_scope(scope, page.rows);
-            self.table.rev = page.rev;
-            self.table_version += 1;
-            self.clock = Some((page.clock, now));
+    pub fn update_scope(&mut self, scope: &TableScope, mut page: TablePage, now: LocalTime) {
+        if page.rev < self.table.rev {
+            return;
+        }
+        // The answer lists every current migration but has no tombstones, so delete the known ones.
+        page.rows
+            .splice(..0, self.table.migrations.keys().map(|id| TableRow::MigrationDeleted(*id)));
+        self.update(page, now);
+        if self.table.discard_outside(scope) {
+            self.change_layout();
             self.update_primaries();
         }
     }
@@ -426,14 +443,15 @@ impl ReplicationDriver {
         let group = self.table.groups.get(&wanted.group)?;
         let promotion = group.incumbent()?;
         let is_primary = self.table.endpoint(&promotion.node)?.identity == caller;
-        // A closing host may be succeeded at any time.
-        let host =
-            self.registration.host(Some(&group.name)).filter(|host| host.closing.is_none())?;
-        let registered = host.registered_in(self.registration.own_row(&self.name, &self.table)?)?;
         if !is_primary || promotion.epoch != wanted.epoch || group.replica(&self.name).is_none() {
             return None;
         }
         let (id, slot) = self.slots.find_mut(&group.name)?;
+        slot.resolve((&self.name, &self.registration), &self.table, self.layout_version);
+        // A closing host may be succeeded at any time.
+        let host = slot.local_host(&self.registration).filter(|host| host.closing.is_none())?;
+        self.registration.own_row(&self.name, &self.table)?;
+        let registered = slot.hosts.own.filter(|own| own.id == host.spec.id)?;
         let machine = &mut slot.machine;
         // The replica passes the primary's standing on to the ledger.
         if machine.promiser.standing(group, now) != Some(wanted.standing) {
@@ -622,9 +640,8 @@ impl ReplicationDriver {
         let Some(group) = self.table.groups.get(&receipt.group) else { return };
         let Some((id, slot)) = self.slots.find_mut(&group.name) else { return };
         let primary = slot.machine.primary().filter(|_| receipt.is_renewal);
-        if !primary.is_some_and(|primary| primary.awaits_promise(group, &self.exchange)) {
-            self.wakeups.wake(id);
-        }
+        let follow_up = primary.map(|primary| primary.on_renewal(group, &self.exchange));
+        self.wakeups.follow_up(id, follow_up.unwrap_or(FollowUp::Step));
     }
 
     fn deliver(
@@ -644,10 +661,8 @@ impl ReplicationDriver {
                 }
             }
             CallLane::Group(name) => {
-                if let Some((id, slot)) = self.slots.find_mut(name)
-                    && slot.machine.on_result(call, completion, now)
-                {
-                    self.wakeups.wake(id);
+                if let Some((id, slot)) = self.slots.find_mut(name) {
+                    self.wakeups.follow_up(id, slot.machine.on_result(call, completion, now));
                 }
             }
             CallLane::Migration(id) => {
@@ -679,9 +694,15 @@ impl ReplicationDriver {
                 // for the local table to catch up.
                 self.node_calls.reports.pacer.rev = None;
                 let Some((batch, result)) = completed else { return };
-                for (name, sent) in batch {
-                    let Some((id, slot)) = self.slots.find_mut(&name) else { continue };
-                    self.wakeups.wake(id);
+                for (id, sent) in batch {
+                    let Some(slot) = self.slots.get_mut(id) else { continue };
+                    // Only an awaited report needs a step. So does one that was queued meanwhile,
+                    // and may now be needless.
+                    let is_awaited = !matches!(sent.urgency, ReportUrgency::Routine(_))
+                        || self.node_calls.reports.is_queued(id);
+                    if is_awaited || !result.is_success() {
+                        self.wakeups.wake(id);
+                    }
                     if result.is_success() {
                         slot.machine.sampler.on_recorded(sent);
                     }
@@ -701,6 +722,19 @@ impl ReplicationDriver {
                 self.wakeups.wake_node();
             }
         }
+    }
+}
+
+/// Returns whether a row would change the layout, or anything else that the registration reads.
+fn changes_layout(table: &ReplicationTable, row: &TableRow) -> bool {
+    match row {
+        TableRow::Settings(settings) => *settings != table.settings,
+        TableRow::Node(node) => table.nodes.get(&node.name) != Some(node),
+        TableRow::Group(new) => !table.groups.get(&new.id).is_some_and(|old| {
+            let [old_nodes, new_nodes] = [old, new].map(|row| row.replicas.iter().map(|r| &r.node));
+            old.settings == new.settings && old_nodes.eq(new_nodes)
+        }),
+        _ => true,
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ReplicationDriver;
+use super::reports::ReportSender;
 use super::slots::{ReplicaSlot, ReplicaSlots, SlotId};
 use super::wakeups::Wakeups;
 use crate::base::{LocalTime, SessionId};
@@ -18,7 +19,6 @@ use crate::replication::group::acks::{NoWrites, WritePaths};
 use crate::replication::group::failover::ReplicaMachine;
 use crate::replication::group::registration::NodeRegistration;
 use crate::replication::group::switchover::MAX_SWITCHOVERS;
-use crate::replication::reports::ReportSender;
 use crate::replication::shard::cleanup::ShardCleanup;
 use crate::replication::shard::migration::MigrationMachine;
 
@@ -71,7 +71,7 @@ pub(super) struct Poll<'a> {
     /// The session under which the node is registered.
     session: Option<SessionId>,
     registration: &'a mut NodeRegistration,
-    table_version: u64,
+    layout_version: u64,
     writes: &'a dyn WritePaths,
     slots: &'a mut ReplicaSlots,
     migrations: &'a mut BTreeMap<u64, MigrationMachine>,
@@ -111,14 +111,16 @@ impl ReplicationDriver {
             self.update_groups();
         }
         let (mut due, expired) = self.wakeups.take_due_groups(now, &self.slots);
-        for id in expired {
-            if !due.contains(&id) && !self.look(id, writes, now) {
-                due.insert(id);
-            }
-        }
+        let advanced = self.wakeups.take_advanced();
         due.iter().for_each(|id| self.forget_ended_term(*id));
 
         let mut poll = self.start_poll(now, writes);
+        for id in expired {
+            if !due.contains(&id) && !poll.look(id) {
+                due.insert(id);
+            }
+        }
+        advanced.difference(&due).for_each(|id| poll.report(*id));
         let mut has_closing_host = false;
         for id in &due {
             poll.step_group(*id);
@@ -192,7 +194,7 @@ impl ReplicationDriver {
             row: self.registration.own_row(&self.name, table),
             session,
             registration: &mut self.registration,
-            table_version: self.table_version,
+            layout_version: self.layout_version,
             writes,
             slots: &mut self.slots,
             migrations: &mut self.migrations,
@@ -232,30 +234,17 @@ impl ReplicationDriver {
 
     pub(super) fn remove_group(&mut self, name: &str) {
         self.calls.forget_group(name);
-        self.node_calls.reports.set(name, None);
         if let Some(id) = self.slots.remove(name) {
+            self.node_calls.reports.set(id, None);
             self.index.remove(id, name);
             self.wakeups.sleep(id, None, &[]);
         }
     }
 
-    /// Takes a look for a group whose timer has expired. Returns whether it can sleep on.
-    fn look(&mut self, id: SlotId, writes: &dyn WritePaths, now: LocalTime) -> bool {
-        if let Some(slot) = self.slots.get_mut(id)
-            && slot.step_at.is_none_or(|at| now < at)
-            && let Some(group) = slot.row(&self.table)
-            && let Some(next) = slot.machine.look(group, writes, now)
-        {
-            self.wakeups.set_timer(id, Some(slot.step_at.map_or(next, |at| at.min(next))));
-            return true;
-        }
-        false
-    }
-
     /// Discards what only a primary needs, so that the next term does not start with it.
     fn forget_ended_term(&mut self, id: SlotId) {
         let Some(slot) = self.slots.get_mut(id) else { return };
-        slot.resolve(&self.name, &self.table, self.table_version);
+        slot.resolve((&self.name, &self.registration), &self.table, self.layout_version);
         if slot.machine.primary_epoch().is_none()
             && let Some(group) = slot.row(&self.table)
         {
@@ -316,28 +305,71 @@ impl Poll<'_> {
         PollOutput { commands, promise_requests, wake }
     }
 
-    pub(super) fn step_group(&mut self, id: SlotId) {
+    /// Takes a look for a group. Returns whether it can sleep on.
+    fn look(&mut self, id: SlotId) -> bool {
         let context = &mut self.context;
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        let Some(host) = self.registration.host(Some(slot.machine.name())) else { return };
-        slot.resolve(context.name, context.table, self.table_version);
+        let Some(slot) = self.slots.get_mut(id) else { return true };
+        slot.resolve((context.name, self.registration), context.table, self.layout_version);
         let row = slot.row(context.table);
+        let Some(row) = row.filter(|_| slot.step_at.is_none_or(|at| context.now < at)) else {
+            return false;
+        };
+        if slot.machine.primary().is_some() {
+            context.writes = self.writes.of(slot.machine.name());
+        }
+        std::mem::swap(&mut context.hosts, &mut slot.hosts);
+        let is_quiet = slot.machine.look(row, context);
+        std::mem::swap(&mut context.hosts, &mut slot.hosts);
+        let timer = slot.step_at.into_iter().chain(context.look.take()).min();
+        if is_quiet {
+            self.wakeups.set_timer(id, timer);
+        }
+        is_quiet
+    }
+
+    /// Queues the report of a replica that has advanced, and is otherwise as at its last step.
+    fn report(&mut self, id: SlotId) {
+        self.with_group(id, |slot, row, context, calls| {
+            let report = row.and_then(|row| slot.machine.next_report(row, context));
+            calls.reports.set(id, report);
+            // The last step has asked for the same wake-up.
+            context.wake = None;
+        });
+    }
+
+    /// Makes a group the current one for a call of `action`. Returns `None` if it has no host.
+    fn with_group(
+        &mut self,
+        id: SlotId,
+        action: impl FnOnce(&mut ReplicaSlot, Option<&GroupRow>, &mut PollContext<'_>, &mut NodeCalls),
+    ) -> Option<()> {
+        let context = &mut self.context;
+        let slot = self.slots.get_mut(id)?;
+        slot.resolve((context.name, self.registration), context.table, self.layout_version);
+        let host = slot.local_host(self.registration)?;
         let registered = slot.hosts.own.filter(|own| self.row.is_some() && own.id == host.spec.id);
         context.select_host(host, registered, self.session);
-        context.lane = CallLane::Group(slot.machine.name().to_owned());
-        context.switchovers = self.index.switching.len();
-        context.awaited.clear();
         context.writes = self.writes.of(slot.machine.name());
-        context.hosts = std::mem::take(&mut slot.hosts);
+        std::mem::swap(&mut context.hosts, &mut slot.hosts);
+        action(slot, slot.row(context.table), context, self.node_calls);
+        std::mem::swap(&mut context.hosts, &mut slot.hosts);
+        Some(())
+    }
 
-        slot.machine.step(row, context);
-        let report = row.and_then(|row| slot.machine.next_report(row, context));
-        self.node_calls.reports.set(slot.machine.name(), report);
-        step_cleanup(slot, row, context);
-        let primary = slot.machine.primary().zip(row);
-        slot.ack_rule = primary.map(|(primary, row)| primary.ack_rule(row, context));
-
-        slot.hosts = std::mem::take(&mut context.hosts);
+    pub(super) fn step_group(&mut self, id: SlotId) {
+        self.context.switchovers = self.index.switching.len();
+        self.context.awaited.clear();
+        let stepped = self.with_group(id, |slot, row, context, calls| {
+            context.lane = CallLane::Group(slot.machine.name().to_owned());
+            slot.machine.step(row, context);
+            let report = row.and_then(|row| slot.machine.next_report(row, context));
+            calls.reports.set(id, report);
+            step_cleanup(slot, row, context);
+            let primary = slot.machine.primary().zip(row);
+            slot.ack_rule = primary.map(|(primary, row)| primary.ack_rule(row, context));
+        });
+        let Some(slot) = stepped.and(self.slots.get_mut(id)) else { return };
+        let context = &mut self.context;
         slot.step_at = context.wake.take();
         let timer = slot.step_at.into_iter().chain(context.look.take()).min();
         self.wakeups.sleep(id, timer, &context.awaited);
@@ -383,8 +415,8 @@ impl Poll<'_> {
     fn make_node_calls(&mut self) {
         let (context, calls) = (&mut self.context, &mut *self.node_calls);
         context.lane = CallLane::Node;
-        for group in calls.reports.send(self.registration.spec.process.id, context) {
-            if let Some((_, slot)) = self.slots.find_mut(&group) {
+        for id in calls.reports.send(self.registration.spec.process.id, context) {
+            if let Some(slot) = self.slots.get_mut(id) {
                 slot.machine.sampler.on_sent();
             }
         }

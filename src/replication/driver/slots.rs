@@ -9,6 +9,7 @@ use crate::ledger::replication::{GroupId, GroupRow, ReplicationTable};
 use crate::replication::context::{GroupHosts, RegisteredHost};
 use crate::replication::group::acks::AckRule;
 use crate::replication::group::failover::ReplicaMachine;
+use crate::replication::group::registration::{LocalHost, NodeRegistration};
 use crate::replication::shard::cleanup::ShardCleanup;
 
 /// Identifies a slot. It is never reused.
@@ -24,20 +25,32 @@ pub(super) struct ReplicaSlot {
     pub(super) ack_rule: Option<AckRule>,
     /// The time at which the last step has asked for the next. A look cannot replace that step.
     pub(super) step_at: Option<LocalTime>,
-    /// The version of the table in which `group` and `hosts` were resolved.
+    /// The version of the layout in which the following fields were resolved.
     version: Option<u64>,
     group: Option<GroupId>,
+    /// The index of the group's host in the node's registration.
+    local_host: Option<usize>,
     pub(super) hosts: GroupHosts,
 }
 
 impl ReplicaSlot {
-    /// Returns the group's row, as of the last step.
+    /// Returns the group's row, as of the last call of [`ReplicaSlot::resolve`].
     pub(super) fn row<'a>(&self, table: &'a ReplicationTable) -> Option<&'a GroupRow> {
         table.groups.get(&self.group?)
     }
 
-    /// Resolves the group's name and its hosts on `node`, unless the table is still at `version`.
-    pub(super) fn resolve(&mut self, node: &str, table: &ReplicationTable, version: u64) {
+    /// Returns this node's host of the group, as of the last call of [`ReplicaSlot::resolve`].
+    pub(super) fn local_host<'a>(&self, own: &'a NodeRegistration) -> Option<&'a LocalHost> {
+        own.hosts.get(self.local_host?)
+    }
+
+    /// Resolves the group's name and its hosts on `node`, unless the layout is still at `version`.
+    pub(super) fn resolve(
+        &mut self,
+        (node, own): (&str, &NodeRegistration),
+        table: &ReplicationTable,
+        version: u64,
+    ) {
         if self.version.replace(version) == Some(version) {
             return;
         }
@@ -46,6 +59,7 @@ impl ReplicaSlot {
         let row = table.group(name);
         let replicas = row.iter().flat_map(|row| &row.replicas);
         self.group = row.map(|row| row.id);
+        self.local_host = own.search(Some(name)).ok();
         self.hosts = GroupHosts {
             own: host(node),
             replicas: replicas.map(|replica| host(&replica.node)).collect(),
@@ -71,6 +85,7 @@ impl ReplicaSlots {
             step_at: None,
             version: None,
             group: None,
+            local_host: None,
             hosts: GroupHosts::default(),
         };
         self.slots.insert(self.last_id, Box::new(slot));

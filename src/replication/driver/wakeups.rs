@@ -3,20 +3,23 @@
 //! A server may have thousands of groups, and most events concern one of them. A group is *woken*
 //! by a result of its own calls, a change to a row that it reads, or the timer that its last step
 //! has asked for. Writers and the requests for promises wake nobody. A group takes a *look* at them
-//! at intervals, which is far cheaper than a step, and is woken only if that finds something.
+//! at intervals, which is far cheaper than a step, and is woken only if that finds something. The
+//! inputs of a healthy group also need less than a step; see [`FollowUp`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::slots::{ReplicaSlots, SlotId};
 use crate::base::LocalTime;
 use crate::ledger::replication::{ReplicationTable, TableRow};
-use crate::replication::context::SharedInput;
+use crate::replication::context::{FollowUp, SharedInput};
 
 #[derive(Debug, Default)]
 pub(super) struct Wakeups {
     groups: BTreeSet<SlotId>,
-    /// The groups whose timer has expired, for a step or for a look.
+    /// The groups that need a look, or whose timer for a step has expired.
     expired: BTreeSet<SlotId>,
+    /// The groups that only have to report a position.
+    advanced: BTreeSet<SlotId>,
     wakes_all_groups: bool,
     /// True if the registration may be out of date, or a state machine may be missing or done.
     is_node_woken: bool,
@@ -30,6 +33,19 @@ pub(super) struct Wakeups {
 impl Wakeups {
     pub(super) fn wake(&mut self, id: SlotId) {
         self.groups.insert(id);
+    }
+
+    pub(super) fn follow_up(&mut self, id: SlotId, follow_up: FollowUp) {
+        match follow_up {
+            FollowUp::Nothing => {}
+            FollowUp::Look => _ = self.expired.insert(id),
+            FollowUp::Report => _ = self.advanced.insert(id),
+            FollowUp::Step => self.wake(id),
+        }
+    }
+
+    pub(super) fn take_advanced(&mut self) -> BTreeSet<SlotId> {
+        std::mem::take(&mut self.advanced)
     }
 
     /// Wakes a group, if it has a slot.
@@ -71,9 +87,8 @@ impl Wakeups {
         name: &str,
         slots: &ReplicaSlots,
     ) {
-        self.wake_node();
         self.wake_waiters(SharedInput::TableRevision, usize::MAX);
-        // A scope shows the end of a migration only by omitting it.
+        // A migration's tombstone does not name its groups.
         let mut ids = Vec::from_iter(table.migrations.values().flat_map(|row| row.groups()));
         for row in rows {
             match row {
@@ -170,7 +185,8 @@ impl Wakeups {
 
     /// Returns when the next step or look is due.
     pub(super) fn next_time(&self, now: LocalTime) -> Option<LocalTime> {
-        let has_due_group = !self.groups.is_empty() || !self.expired.is_empty();
+        let has_due_group =
+            [&self.groups, &self.expired, &self.advanced].iter().any(|set| !set.is_empty());
         if self.is_node_woken || self.wakes_all_groups || has_due_group {
             return Some(now);
         }

@@ -34,7 +34,6 @@
 
 use std::time::Duration;
 
-use super::acks::WritePaths;
 use super::health::PrimaryFault;
 use super::primary::{PrimaryMachine, step_interval};
 use super::promiser::Promiser;
@@ -47,7 +46,7 @@ use crate::ledger::replication::{
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
-use crate::replication::context::PollContext;
+use crate::replication::context::{FollowUp, PollContext};
 use crate::replication::exchange::PrimaryStanding;
 use crate::replication::latency::is_too_slow;
 use crate::replication::status::ReplicaRole;
@@ -302,34 +301,37 @@ impl ReplicaMachine {
         self.primary().filter(|primary| primary.is_open).map(|primary| primary.epoch)
     }
 
-    /// Checks the inputs that wake nobody. Returns when to do that again; `None` if they require a
-    /// step now.
-    pub(crate) fn look(
-        &mut self,
-        group: &GroupRow,
-        writes: &dyn WritePaths,
-        now: LocalTime,
-    ) -> Option<LocalTime> {
-        let LeaseRole::Primary { primary, .. } = &mut self.lease else {
-            return silent_at(group, self.promiser.serving_until(group)).filter(|at| *at > now);
-        };
-        let is_quiet =
-            self.read.is_none() && primary.look(group, writes.of(&self.name).activity(), now);
-        is_quiet.then(|| now.next_multiple(step_interval(group)))
+    /// Checks the inputs that wake nobody, renews a steady primary's promises, and requests the
+    /// next look. Returns false if a step is needed now.
+    pub(crate) fn look(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
+        if let LeaseRole::Primary { primary, .. } = &mut self.lease {
+            return self.read.is_none() && primary.look(group, context);
+        }
+        let silent_at = silent_at(group, self.promiser.serving_until(group));
+        silent_at.filter(|at| *at > context.now).map(|at| context.look_at(at)).is_some()
     }
 
-    /// Completes a call. Returns whether that requires a step.
-    pub(crate) fn on_result(
+    /// Completes a call. Returns what that requires of the next poll.
+    pub(in crate::replication) fn on_result(
         &mut self,
         call: CallId,
         completion: CallCompletion,
         now: LocalTime,
-    ) -> bool {
-        let is_unchanged = matches!(
-            completion,
-            CallCompletion::Finished(CallResult::Position(position))
-                if Some(position) == self.sampler.position()
-        );
+    ) -> FollowUp {
+        let follow_up = match (&completion, self.sampler.position()) {
+            (CallCompletion::Finished(CallResult::Position(position)), Some(last))
+                if self.is_read_routine =>
+            {
+                match (last.log(), position.log()) {
+                    _ if *position == last => FollowUp::Nothing,
+                    (Some(old), Some(new)) if old.epoch == new.epoch && old < new => {
+                        FollowUp::Report
+                    }
+                    _ => FollowUp::Step,
+                }
+            }
+            _ => FollowUp::Step,
+        };
         if self.vacancy.pacer.awaits(call) {
             self.vacancy.pacer.complete(call, completion, now);
         } else if self.lease_pacer.awaits(call) {
@@ -345,7 +347,7 @@ impl ReplicaMachine {
         } else if let LeaseRole::Primary { primary, .. } = &mut self.lease {
             primary.on_result(call, completion, now);
         }
-        !(self.is_read_routine && is_unchanged)
+        follow_up
     }
 
     fn on_own_result(

@@ -5,11 +5,11 @@
 //! switchovers.
 //!
 //! A `sync` primary is *steady* while none of them waits for anything. It then needs no step
-//! between the reads of its position and its requests for promises, but only a look at its gate.
+//! between the reads of its position, but only looks, which check its gate and renew its promises.
 
 use std::time::Duration;
 
-use super::acks::{AckRule, WriteActivity};
+use super::acks::AckRule;
 use super::health::{PrimaryFault, PrimaryHealth};
 use super::in_sync::{InSyncSet, LossExposure};
 use super::lag::{LagMeter, is_link_up, reached};
@@ -23,7 +23,7 @@ use crate::ledger::replication::{
 };
 use crate::replication::calls::CallCompletion;
 use crate::replication::command::CallId;
-use crate::replication::context::PollContext;
+use crate::replication::context::{FollowUp, PollContext};
 use crate::replication::exchange::{PrimaryStanding, PromiseExchange};
 
 /// A primary is saturated if an ordinary write takes this long.
@@ -111,27 +111,31 @@ impl PrimaryMachine {
             || self.switchover.needs_sample()
     }
 
-    /// Returns whether a step can be skipped, given the gate's current `activity`.
-    pub(crate) fn look(
-        &mut self,
-        group: &GroupRow,
-        activity: WriteActivity,
-        now: LocalTime,
-    ) -> bool {
+    /// Takes a look. Returns false if that shows that a step is needed.
+    pub(crate) fn look(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
+        context.look_at(context.now.next_multiple(step_interval(group)));
+        let activity = context.writes.activity();
         self.is_steady
             && activity.is_open
             && !activity.has_permits
             && activity.storage_failures == self.lag.activity.storage_failures
-            && self.in_sync.skip_step(group, now)
+            && self.in_sync.skip_step(group, context.now)
+            && self.promises.look(group, self.lag.written(), context)
     }
 
-    /// Returns whether a replica's renewal of its promise needs no step, because another's is due.
-    pub(in crate::replication) fn awaits_promise(
+    /// Returns what a replica's renewal of its promise requires.
+    pub(in crate::replication) fn on_renewal(
         &self,
         group: &GroupRow,
         exchange: &PromiseExchange,
-    ) -> bool {
-        self.is_steady && group.is_armed() && self.promises.lacks_promise(group, exchange)
+    ) -> FollowUp {
+        if !self.is_steady || !group.is_armed() {
+            FollowUp::Step
+        } else if self.promises.lacks_promise(group, exchange) {
+            FollowUp::Nothing
+        } else {
+            FollowUp::Look
+        }
     }
 
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {

@@ -88,10 +88,7 @@ impl PromiseCollector {
     ) {
         let Some(promotion) = group.serving() else { return };
         let ttl = promotion.lease_ttl;
-        if context.table.has_failsafe(group) && context.is_due(self.next_request) {
-            let wanted = WantedPromise { group: group.id, epoch: self.epoch, standing, written };
-            self.request(group, promotion, wanted, context);
-        }
+        self.request(group, promotion, standing, written, context);
         self.track_joiner(group, ttl, standing, context);
         if promotion.promises == PromiseUse::Possible && !is_lagging {
             self.extend(group, ttl, context);
@@ -99,13 +96,45 @@ impl PromiseCollector {
         self.record(group, ttl, context);
     }
 
+    /// Renews a steady primary's promises if failsafe is armed. Returns false if a step is needed.
+    pub(crate) fn look(
+        &mut self,
+        group: &GroupRow,
+        written: Option<LogPosition>,
+        context: &mut PollContext<'_>,
+    ) -> bool {
+        let Some(promotion) = group.serving() else { return false };
+        if !group.is_armed() {
+            let has_failsafe = context.table.has_failsafe(group);
+            if has_failsafe {
+                context.look_at(self.next_request);
+            }
+            return !has_failsafe || context.now < self.next_request;
+        }
+        if self.joiner.is_some() || !group.others().all(|r| context.has_promised(group, r)) {
+            return false;
+        }
+        self.request(group, promotion, PrimaryStanding::Leased, written, context);
+        self.extend(group, promotion.lease_ttl, context);
+        true
+    }
+
+    /// Requests promises, if that is due.
     fn request(
         &mut self,
         group: &GroupRow,
         promotion: &Promotion,
-        wanted: WantedPromise,
+        standing: PrimaryStanding,
+        written: Option<LogPosition>,
         context: &mut PollContext<'_>,
     ) {
+        if !context.table.has_failsafe(group) {
+            return;
+        }
+        if context.now < self.next_request {
+            return context.look_at(self.next_request);
+        }
+        let wanted = WantedPromise { group: group.id, epoch: self.epoch, standing, written };
         let mut interval = promotion.lease_ttl / REQUESTS_PER_TTL;
         if group.settings.mode == ReplicationMode::Async {
             // In an outage, the promises are the only source of the replicas' positions.
@@ -118,7 +147,7 @@ impl PromiseCollector {
             let backoff = (context.now - self.promoted_at).max(FIRST_INTERVAL);
             self.next_request = self.next_request.min(context.now + backoff);
         }
-        context.wake_at(self.next_request);
+        context.look_at(self.next_request);
         for replica in group.others() {
             let batch = context.promise_requests.entry(replica.node.clone()).or_default();
             batch.wanted.push(wanted);

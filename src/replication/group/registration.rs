@@ -141,7 +141,8 @@ impl NodeRegistration {
         NodeRegistration { spec, ..NodeRegistration::default() }
     }
 
-    fn search(&self, group: Option<&str>) -> Result<usize, usize> {
+    /// Returns the index of [`NodeRegistration::host`], or else where that host belongs.
+    pub(crate) fn search(&self, group: Option<&str>) -> Result<usize, usize> {
         self.hosts.binary_search_by(|host| host.spec.group.as_deref().or(group).cmp(&group))
     }
 
@@ -179,6 +180,11 @@ impl NodeRegistration {
         table: &ReplicationTable,
     ) -> Option<SessionId> {
         self.own_row(name, table).filter(|row| row.session == self.session)?.session
+    }
+
+    /// Returns whether the next call waits for a revision of the table after `rev`.
+    pub(crate) fn awaits_table_after(&self, rev: u64) -> bool {
+        self.pacer.rev > Some(rev)
     }
 
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {

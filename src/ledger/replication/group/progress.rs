@@ -293,7 +293,6 @@ impl TableChange<'_> {
             {
                 continue;
             }
-            let unchanged = group.clone();
             let now = self.now;
             let progress = self.progress(group.id);
             let replica = progress.replicas.entry(name.to_owned()).or_default();
@@ -371,7 +370,7 @@ impl TableChange<'_> {
             if report.has_regressed {
                 group.mark_unproven(name, self.rev);
             }
-            if group != unchanged {
+            if self.table().groups.get(&group.id) != Some(&group) {
                 self.put_group(group.clone());
             }
             self.raise_floor(&group);

@@ -117,7 +117,7 @@ fn check_group(driver: &mut ReplicationDriver, id: SlotId, last: &LastStep, now:
     let slot = driver.slots.get(id).unwrap();
     let (name, step_at) = (&slot.machine.name().to_owned(), slot.step_at);
     let is_read_routine = slot.machine.is_read_routine;
-    let had_report = driver.node_calls.reports.has(name);
+    let had_report = driver.node_calls.reports.has(id);
     let mut poll = driver.start_poll(now, last);
     poll.context.clock = last.clock + (now - last.at);
     poll.step_group(id);
@@ -130,7 +130,7 @@ fn check_group(driver: &mut ReplicationDriver, id: SlotId, last: &LastStep, now:
     assert!(requests.is_empty(), "group {name} was not woken for {requests:?}");
     assert_eq!(slot.ack_rule, last.rule, "group {name} was not woken for a new rule");
     assert!(
-        had_report || !driver.node_calls.reports.has(name),
+        had_report || !driver.node_calls.reports.has(id),
         "group {name} was not woken for a report: {:?}",
         driver.node_calls.reports
     );

@@ -6,25 +6,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::batch::BatchQueue;
-use super::calls::CallPacer;
-use super::context::PollContext;
-use super::group::sampler::{ReportUrgency, SentReport};
+use super::slots::SlotId;
 use crate::base::LocalTime;
 use crate::ledger::replication::ReplicationOp;
+use crate::replication::batch::BatchQueue;
+use crate::replication::calls::CallPacer;
+use crate::replication::context::PollContext;
+use crate::replication::group::sampler::{ReportUrgency, SentReport};
 
 /// Number of routine batches that may be sent ahead of their time.
 const BURST: u32 = 2;
 
-/// Reports, each with its group name.
-type ReportBatch = Vec<(String, SentReport)>;
+/// Reports, each with the slot of its group.
+type ReportBatch = Vec<(SlotId, SentReport)>;
 
 #[derive(Debug, Default)]
 pub(super) struct ReportSender {
     /// Limits the node to one batch in flight, and stores that batch.
     pub(super) pacer: CallPacer<ReportBatch>,
-    /// The reports to send, by group name.
-    queue: BatchQueue<String, SentReport>,
+    /// The reports to send.
+    queue: BatchQueue<SlotId, SentReport>,
     /// Their urgencies and tickets, most urgent first.
     urgencies: BTreeSet<(ReportUrgency, u64)>,
     /// The last ticket when the bucket last allowed a batch. The reports up to it need no further
@@ -36,11 +37,7 @@ pub(super) struct ReportSender {
 
 impl ReportSender {
     /// Sets the report that a group has to send.
-    pub(super) fn set(&mut self, group: &str, report: Option<SentReport>) {
-        if report.is_none() && self.queue.is_empty() {
-            return;
-        }
-        let group = group.to_owned();
+    pub(super) fn set(&mut self, group: SlotId, report: Option<SentReport>) {
         if let Some((ticket, previous)) = self.queue.get(&group) {
             self.urgencies.remove(&(previous.urgency, ticket));
         }
@@ -50,15 +47,20 @@ impl ReportSender {
         self.urgencies.insert((urgency, ticket));
     }
 
+    /// Returns whether a report of the group is waiting to be sent.
+    pub(super) fn is_queued(&self, group: SlotId) -> bool {
+        self.queue.get(&group).is_some()
+    }
+
     /// Returns whether a report of the group is queued or in flight.
     #[cfg(test)]
-    pub(super) fn has(&self, group: &str) -> bool {
+    pub(super) fn has(&self, group: SlotId) -> bool {
         let mut in_flight = self.pacer.call.iter().flat_map(|(_, batch)| batch);
-        self.queue.get(&group.to_owned()).is_some() || in_flight.any(|(name, _)| name == group)
+        self.is_queued(group) || in_flight.any(|(id, _)| *id == group)
     }
 
     /// Submits a batch if one is due. Returns the groups in the batch.
-    pub(super) fn send(&mut self, process: u64, context: &mut PollContext<'_>) -> Vec<String> {
+    pub(super) fn send(&mut self, process: u64, context: &mut PollContext<'_>) -> Vec<SlotId> {
         let Some(&(urgency, ticket)) = self.urgencies.first() else { return Vec::new() };
         if !context.can_call(&self.pacer) {
             return Vec::new();
@@ -74,7 +76,7 @@ impl ReportSender {
             self.urgencies.remove(&(sent.urgency, ticket));
             batch.push((group, sent));
         }
-        let groups = batch.iter().map(|(name, _)| name.clone()).collect();
+        let groups = batch.iter().map(|(id, _)| *id).collect();
         let reports = batch.iter().map(|(_, sent)| sent.report.clone()).collect();
         let seq = context.calls.last_call + 1;
         let seen_rev = context.table.rev;
