@@ -26,6 +26,13 @@ ssh() {{ local pid=pid_$1; nsenter --mount --target=${{!pid}} "${{@:2}}"; }}
 scp() {{ local to=${{@: -1}}; local pid=pid_${{to%:*}}
   cp "${{@:1:$#-1}}" /proc/${{!pid}}/root${{to#*:}}; }}
 """
+READ_STATUS = """
+import http.client, json, sys
+page = http.client.HTTPConnection("127.0.0.1", 7080)
+token = open(sys.argv[1]).read().strip()
+page.request("GET", "/status?cluster", headers={"Authorization": f"Bearer {token}"})
+print(*(member["name"] for member in json.load(page.getresponse())["members"]))
+"""
 
 
 def save(machine, name, text):
@@ -60,10 +67,17 @@ def test_guides_work_between_machines(machines):
         for host in re.findall(r"db\d", block.splitlines()[0]):
             machines[host].run(block)
 
+    check_status_page(machines)
     check_one_at_a_time(machines, first_program("docs/guides/locks.md"))
     check_one_at_a_time(machines, next(b.text for b in BLOCKS if ").run(work)" in b.text))
     check_crontab(machines)
     check_worker(machines)
+
+
+def check_status_page(machines):
+    for host, machine in machines.items():
+        save(machine, "page.py", READ_STATUS)
+        assert machine.run(f"python3 page.py /etc/tenure/{host}.token").split() == list(HOSTS)
 
 
 def check_one_at_a_time(machines, program):

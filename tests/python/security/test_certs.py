@@ -208,7 +208,20 @@ def test_settings_file_names_the_files_and_the_configured_cluster(certs, tmp_pat
         "cluster_id = prod",
         "node_id = a",
         f"acl_file = {directory}/default.acl",
+        f"ops_read_token_file = {directory}/a.token",
     ]
+
+
+def test_members_share_a_private_token_that_a_renewal_keeps(certs, tmp_path):
+    assert certs("init", "a", "b")[0] == 0
+    files = sorted((tmp_path / "certs").glob("*.token"))
+    assert [(file.name, file.stat().st_mode & 0o077) for file in files] == [
+        ("a.token", 0),
+        ("b.token", 0),
+    ]
+    (token,) = {file.read_text() for file in files}
+    assert certs("issue", "a")[0] == 0
+    assert files[0].read_text() == token
 
 
 def test_key_of_another_ca_is_rejected(certs, tmp_path):

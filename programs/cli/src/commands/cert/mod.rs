@@ -2,7 +2,8 @@
 //!
 //! The directory holds `ca.pem` and `ca.key`, and for each node `NAME.pem`, `NAME.key` and a
 //! settings file `NAME.conf` that refers to them. The members' settings also refer to the ACL
-//! `default.acl`. Users edit the settings and the ACL, so neither is ever overwritten.
+//! `default.acl`, and to `NAME.token`, the token for that member's status page. Users edit these
+//! files, so none is ever overwritten.
 
 mod check;
 mod issuer;
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tenure::base::user_file::absolute_path;
-use tenure::base::{Config, NodeId};
+use tenure::base::{Config, NodeId, Rng, SystemRng};
 
 use self::order::{CLIENTS, NAMES, NameOrder};
 use self::x509::{CertificateAuthority, Files, SCHEME, Summary};
@@ -32,13 +33,17 @@ const CA: &str = "ca";
 const ACL_FILE: &str = "default.acl";
 /// The only client that this ACL lets administer the cluster.
 const ADMIN: &str = "admin";
+/// The modes of a file that everybody may read, and of one that only its owner may.
+const PUBLIC: u32 = 0o644;
+const PRIVATE: u32 = 0o600;
 
 #[derive(clap::Subcommand)]
 pub enum Action {
     /// Create the cluster's CA, ACL and first certificates
     ///
     /// The members and the client `admin` get a certificate and a settings file each. Copy the ACL,
-    /// default.acl, to every member. Under it, only `admin` may administer the cluster.
+    /// default.acl, to every member. Under it, only `admin` may administer the cluster. NAME.token
+    /// has the token for the status page of the member NAME.
     Init {
         #[command(flatten)]
         _order: NameOrder,
@@ -184,8 +189,13 @@ impl Request {
         self.dir.join(format!("{}.conf", subject.node))
     }
 
+    fn token_path(dir: &Path, subject: &Subject) -> PathBuf {
+        dir.join(format!("{}.token", subject.node))
+    }
+
     /// Returns the names and values in the settings file of a subject.
-    fn settings(&self, Subject { node, role, .. }: &Subject) -> Result<Vec<(&str, OsString)>> {
+    fn settings(&self, subject: &Subject) -> Result<Vec<(&str, OsString)>> {
+        let Subject { node, role, .. } = subject;
         let dir = absolute_path(&self.dir)?;
         let (own, acl) = (Files::new(&dir, node.as_str()), dir.join(ACL_FILE));
         let mut settings = vec![
@@ -197,6 +207,9 @@ impl Request {
         ];
         if *role == Role::Member && acl.exists() {
             settings.push(("acl_file", acl.into()));
+        }
+        if *role == Role::Member {
+            settings.push(("ops_read_token_file", Request::token_path(&dir, subject).into()));
         }
         Ok(settings)
     }
@@ -273,7 +286,7 @@ fn create_ca(Request { dir, cluster, .. }: &Request, out: &Output) -> Result<()>
     fs::create_dir_all(dir).map_err(|e| Error::io(format_args!("create {}", dir.display()), &e))?;
     // The ACL comes first, so that no failure leaves a CA whose members would lack it.
     let acl = dir.join(ACL_FILE);
-    let about_acl = match create_editable(&acl, include_str!("default.acl"))? {
+    let about_acl = match create_editable(&acl, include_str!("default.acl"), PUBLIC)? {
         true => "ACL, under which only the client admin administers",
         false => "existing ACL",
     };
@@ -296,9 +309,11 @@ fn issue(request: &Request, out: &Output) -> Result<()> {
         )));
     }
     let authority = CertificateAuthority::read(&ca)?;
+    // One job of Prometheus presents the same token to all members.
+    let token = format!("{:032x}\n", SystemRng::new()?.secret()?);
     for subject @ Subject { node, role, uri, files, .. } in &request.subjects {
         authority.issue(uri, days, files)?;
-        let config = create_settings(request, subject)?.display().to_string();
+        let config = create_settings(request, subject, &token)?.display().to_string();
         let node = Name::new(node.as_str());
         let value = json!({ "node_id": node, "uri": uri, "config": config, "days": days });
         let role = if *role == Role::Member { "member" } else { "client" };
@@ -312,12 +327,16 @@ fn settings_line(name: &str, value: &OsStr) -> String {
     format!("{name} = {}", value.display())
 }
 
-/// Creates the settings file of a subject unless it exists, and returns its path.
-fn create_settings(request: &Request, subject: &Subject) -> Result<PathBuf> {
+/// Creates the settings file and the token of a subject unless they exist, and returns the path of
+/// the settings file.
+fn create_settings(request: &Request, subject: &Subject, token: &str) -> Result<PathBuf> {
     let (path, acl) = (request.settings_path(subject), request.dir.join(ACL_FILE));
     let settings = request.settings(subject)?;
     let settings = Vec::from_iter(settings.iter().map(|(name, value)| settings_line(name, value)));
-    let is_created = create_editable(&path, &(settings.join("\n") + "\n"))?;
+    if subject.role == Role::Member && !(subject.is_renewal && path.exists()) {
+        create_editable(&Request::token_path(&request.dir, subject), token, PRIVATE)?;
+    }
+    let is_created = create_editable(&path, &(settings.join("\n") + "\n"), PUBLIC)?;
     if is_created && subject.role == Role::Member && !acl.exists() {
         notice(format_args!(
             "{} has no acl_file, because there is no {}; if the other members have one, add it",
@@ -335,10 +354,10 @@ fn create_settings(request: &Request, subject: &Subject) -> Result<PathBuf> {
 }
 
 /// Creates a file that users edit afterwards. Returns false, and changes nothing, if it exists.
-fn create_editable(path: &Path, text: &str) -> Result<bool> {
+fn create_editable(path: &Path, text: &str, mode: u32) -> Result<bool> {
     let create = || {
         let mut file = tempfile::Builder::new()
-            .permissions(Permissions::from_mode(0o644))
+            .permissions(Permissions::from_mode(mode))
             .tempfile_in(path.parent().unwrap_or(Path::new(".")))?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
