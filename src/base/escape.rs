@@ -78,12 +78,22 @@ pub fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Returns whether `c` belongs to a script that writes its vowels or tones as combining marks: those
+/// from Hebrew to Myanmar, which include the scripts of India and Thai, and Khmer.
+fn is_in_marked_script(c: char) -> bool {
+    matches!(c, '\u{590}'..='\u{109f}' | '\u{1780}'..='\u{17b3}' | '\u{17b6}'..='\u{17ff}')
+}
+
 fn push_visible(text: &mut String, c: char) {
     // Writing to a String cannot fail.
     let _ = match c {
         ' '..='~' => text.write_char(c),
         _ if c.is_ascii() => write!(text, "{}", (c as u8).escape_ascii()),
         _ if BLANKS.contains(&c) => write!(text, "{}", c.escape_unicode()),
+        // Unlike that of a character, the `escape_debug` of a string keeps a mark after a letter.
+        _ if is_in_marked_script(c) && text.ends_with(is_in_marked_script) => {
+            String::from_iter(['a', c]).escape_debug().skip(1).try_for_each(|c| text.write_char(c))
+        }
         // `escape_debug` also escapes combining marks. Otherwise a letter with a combining accent
         // would look the same as the precomposed letter.
         _ => write!(text, "{}", c.escape_debug()),
@@ -125,7 +135,7 @@ mod tests {
 
     /// Generates names that mix arbitrary bytes, arbitrary characters and parts of escapes.
     fn names() -> impl Strategy<Value = Vec<u8>> {
-        let syntax = [" ", "-", "'", "\\", "\\x", "\\u{", "}", "41", "n", "\n", "\u{200b}"];
+        let syntax = [" ", "-", "'", "\\", "\\x", "\\u{", "}", "41", "n", "\n", "\u{200b}", "न्"];
         let piece = prop_oneof![
             any::<u8>().prop_map(|byte| vec![byte]),
             any::<char>().prop_map(|c| c.to_string().into_bytes()),
@@ -159,6 +169,8 @@ mod tests {
         for (name, text) in [
             ("jobs/nightly backup-2".as_bytes(), "jobs/nightly backup-2"),
             ("größe/日本".as_bytes(), "größe/日本"),
+            ("हिन्दी/ที่นี่".as_bytes(), "हिन्दी/ที่นี่"),
+            ("a\u{94d}क\u{61c}".as_bytes(), r"a\u{94d}क\u{61c}"),
             (b"a\nb\0", r"a\nb\x00"),
             (br"a\nb", r"a\\nb"),
             (b"\xff", r"\xff"),
