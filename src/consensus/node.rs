@@ -320,15 +320,15 @@ async fn monitor(core: Arc<MemberCore>) {
     let (mut compared_params, mut logged_divergence) = (None, None);
     loop {
         core.is_bootstrapped();
-        let changes = {
+        let (changes, is_leader) = {
             let metrics = metrics.borrow_watched();
             let membership = &metrics.membership_config;
             let term = metrics.vote.leader_id().term;
             core.links.retain(|member| membership.get_node(&member).is_some());
-            tracker.changes(metrics.current_leader, term, membership)
+            (tracker.changes(metrics.current_leader, term, membership), metrics.state.is_leader())
         };
         core.leader_changes.store(tracker.leader_count, std::sync::atomic::Ordering::Relaxed);
-        changes.iter().for_each(|change| core.shared.observer.cluster_changed(change));
+        changes.iter().for_each(|change| core.shared.observer.cluster_changed(change, is_leader));
         if stopped.borrow_and_update().is_some() {
             return;
         }

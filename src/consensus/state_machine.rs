@@ -72,9 +72,10 @@ pub trait ConsensusObserver: Send + Sync {
         true
     }
 
-    /// Receives an operator-facing description of a leader or membership change.
-    fn cluster_changed(&self, change: &str) {
-        let _ = change;
+    /// Receives an operator-facing description of a leader or membership change, and whether this
+    /// member is now the leader.
+    fn cluster_changed(&self, change: &str, is_leader: bool) {
+        let _ = (change, is_leader);
     }
 
     /// Called at every heartbeat or election timeout, once this member has applied everything that

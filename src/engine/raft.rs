@@ -219,9 +219,12 @@ impl ConsensusObserver for RaftEngineCore {
         self.delivery.deliver();
     }
 
-    fn cluster_changed(&self, change: &str) {
+    fn cluster_changed(&self, change: &str, is_leader: bool) {
         self.clients.send_members_changed();
-        self.delivery.sink().cluster_changed(change);
+        // A follower that was down or cut off learns of a change long after it has happened.
+        if is_leader {
+            self.delivery.sink().cluster_changed(change);
+        }
     }
 
     fn needs_commits(&self) -> bool {

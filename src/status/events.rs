@@ -3,7 +3,6 @@
 //! Events are sorted by wall-clock time, which is subject to clock skew between members. Only the
 //! sequence numbers of ledger events give a reliable order.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -12,11 +11,6 @@ use crate::ledger::HistoryRange;
 use crate::node::reports::reported::ReportedNode;
 use crate::node::{EngineKind, EventLevel, EventScope, Node};
 use crate::status::LedgerEvent;
-
-/// Identical cluster-wide events within this many milliseconds are treated as duplicates.
-const DEDUP_WINDOW_MS: u64 = 60_000;
-/// Maximum number of events that [`SeenEvents`] remembers.
-const SEEN_MAX: usize = 10_000;
 
 /// An event formatted for the status: Unix time in milliseconds, level and text.
 pub(crate) type EventLine = (u64, EventLevel, String);
@@ -77,32 +71,7 @@ impl MemberEvent {
     }
 }
 
-/// Deduplicates the events that members report. These events have no sequence number, and each
-/// report from a member repeats its earlier events.
-#[derive(Debug, Default)]
-pub struct SeenEvents {
-    /// The time at which each event last occurred. The key is the event's member and text.
-    latest_ms: HashMap<(Option<String>, String), u64>,
-}
-
-impl SeenEvents {
-    /// Records an event, and returns whether it is new. Pass the events of a report oldest first.
-    pub fn insert(&mut self, event: &MemberEvent) -> bool {
-        if self.latest_ms.len() >= SEEN_MAX {
-            let oldest_ms = self.latest_ms.values().copied().min();
-            self.latest_ms.retain(|_, at_ms| Some(*at_ms) != oldest_ms);
-        }
-        // Every member reports a cluster-wide event, each with its own timestamp.
-        let window_ms = if event.member.is_some() { 0 } else { DEDUP_WINDOW_MS };
-        let key = (event.member.clone(), event.text.clone());
-        let previous_ms = self.latest_ms.get(&key).copied();
-        self.latest_ms.insert(key, event.at_ms.max(previous_ms.unwrap_or(0)));
-        previous_ms.is_none_or(|previous_ms| event.at_ms.saturating_sub(previous_ms) > window_ms)
-    }
-}
-
-/// Returns the events reported by members, oldest first. Omits events that the ledger records, and
-/// deduplicates cluster-wide events reported by several members.
+/// Returns the events reported by members, oldest first. Omits events that the ledger records.
 pub(super) fn member_events<'a>(
     reports: impl Iterator<Item = (&'a str, &'a ReportedNode)>,
 ) -> Vec<MemberEvent> {
@@ -120,8 +89,6 @@ pub(super) fn member_events<'a>(
         })
         .collect();
     events.sort_by_key(|event| event.at_ms);
-    let mut seen = SeenEvents::default();
-    events.retain(|event| event.member.is_some() || seen.insert(event));
     events
 }
 
@@ -163,32 +130,16 @@ mod tests {
     }
 
     #[test]
-    fn cluster_change_is_listed_once() {
+    fn events_of_members_are_merged_in_order() {
         let leader_event =
             |at_ms: u64| json!({"at_ms": at_ms, "text": "c leads.", "scope": "cluster"});
         let lost = json!({"at_ms": 9, "text": "The lock k was lost.", "scope": "ledger"});
         let own = json!({"at_ms": 7, "text": "The gate g opened.", "scope": "node"});
         let a = report(json!([leader_event(5), own, leader_event(900_000)]));
-        let b = report(json!([lost, leader_event(6)]));
+        let b = report(json!([lost]));
         let events = member_events([("a", &a), ("b", &b)].into_iter());
         let lines: Vec<_> = events.into_iter().map(|event| event.line(false)).collect();
         let shown: Vec<_> = lines.iter().map(|(at_ms, _, text)| (*at_ms, text.as_str())).collect();
         assert_eq!(shown, [(5, "c leads."), (7, "a: The gate g opened."), (900_000, "c leads.")]);
-    }
-
-    #[test]
-    fn repeated_report_has_no_new_events() {
-        let event = |at_ms, member: Option<&str>| MemberEvent {
-            at_ms,
-            level: EventLevel::Ok,
-            text: "text".to_owned(),
-            member: member.map(str::to_owned),
-        };
-        let report = [event(5, None), event(6, Some("a")), event(7, Some("a"))];
-        let mut seen = SeenEvents::default();
-        assert!(report.iter().all(|event| seen.insert(event)));
-        assert!(!report.iter().any(|event| seen.insert(event)));
-        assert!(!seen.insert(&event(9, None)), "another member reports the same change");
-        assert!(seen.insert(&event(9, Some("a"))));
     }
 }

@@ -22,8 +22,8 @@ pub(crate) struct ClusterChangeTracker {
 }
 
 impl ClusterChangeTracker {
-    /// Returns one message per change since the last call. All members describe a change with the
-    /// same text. The membership found at startup is not reported.
+    /// Returns one message per change since the last call. The membership found at startup is not
+    /// reported.
     pub fn changes(
         &mut self,
         leader: Option<u64>,

@@ -24,7 +24,7 @@ pub enum EventScope {
     /// The event is local to this node.
     #[default]
     Node,
-    /// The event is cluster-wide. Every member records it with identical text.
+    /// The event is cluster-wide. Only the leader at the time records it.
     Cluster,
     /// The event is also recorded in the ledger; see [`super::ledger_events::LedgerEvent`].
     Ledger,

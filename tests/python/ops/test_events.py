@@ -83,3 +83,15 @@ def test_forced_releases_and_elections_are_reported_but_normal_releases_are_not(
     assert elected["text"].startswith("n0 is the leader")
     numbers = [row["number"] for row in rows if "number" in row]
     assert numbers == sorted(numbers)
+
+
+def test_restarted_follower_adds_no_election(tmp_path):
+    with Cluster(tmp_path, 3, request_timeout=LIMIT) as cluster:
+        follower = cluster.others(cluster.leader())[0]
+        cluster.kill(follower)
+        cluster.restart(follower)
+        cluster[follower].wait_ready(timeout=LIMIT)
+        report = json.loads(cluster[follower].ops("/status")["body"])
+    # On a slow machine, the restarted member may really have won an election.
+    leaders = {text.split()[0] for _, _, text in report["events"] if "is the leader" in text}
+    assert leaders <= {f"n{follower}"}

@@ -1,10 +1,11 @@
 //! `tenure events`: lists recent cluster events, one per line.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use tenure::base::escape::escape;
 use tenure::ledger::{HISTORY_WATCH_KEY, HistoryRange};
-use tenure::status::events::{ClusterEvent, MemberEvent, SeenEvents, events};
+use tenure::status::events::{ClusterEvent, MemberEvent, events};
 
 use crate::context::Context;
 use crate::error::{Exit, Result};
@@ -14,6 +15,8 @@ use crate::time::{self, local_time};
 /// Maximum interval between polls. A watch reports new ledger events at once, but only a poll finds
 /// the events that each member keeps in memory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of events that [`SeenEvents`] remembers.
+const SEEN_MAX: usize = 10_000;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -26,6 +29,28 @@ pub struct Args {
     /// Timeout for each member's response
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = time::duration)]
     timeout: Duration,
+}
+
+/// Deduplicates the events that members report. These events have no sequence number, and each
+/// report from a member repeats its earlier events.
+#[derive(Debug, Default)]
+struct SeenEvents {
+    /// The time at which each event last occurred. The key is the event's member and text.
+    latest_ms: HashMap<(Option<String>, String), u64>,
+}
+
+impl SeenEvents {
+    /// Records an event, and returns whether it is new. Pass the events of a report oldest first.
+    fn insert(&mut self, event: &MemberEvent) -> bool {
+        if self.latest_ms.len() >= SEEN_MAX {
+            let oldest_ms = self.latest_ms.values().copied().min();
+            self.latest_ms.retain(|_, at_ms| Some(*at_ms) != oldest_ms);
+        }
+        let key = (event.member.clone(), event.text.clone());
+        let previous_ms = self.latest_ms.get(&key).copied();
+        self.latest_ms.insert(key, event.at_ms.max(previous_ms.unwrap_or(0)));
+        previous_ms.is_none_or(|previous_ms| event.at_ms > previous_ms)
+    }
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
@@ -87,5 +112,27 @@ fn line(event: &ClusterEvent) -> String {
         }
         ClusterEvent::Member(MemberEvent { text, .. }) => format!("{time}  {text}"),
         ClusterEvent::Ledger(event) => format!("{time}  {}", event.text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tenure::node::EventLevel;
+
+    use super::*;
+
+    #[test]
+    fn repeated_report_has_no_new_events() {
+        let event = |at_ms, member: Option<&str>| MemberEvent {
+            at_ms,
+            level: EventLevel::Ok,
+            text: "text".to_owned(),
+            member: member.map(str::to_owned),
+        };
+        let report = [event(5, None), event(6, Some("a")), event(7, Some("a"))];
+        let mut seen = SeenEvents::default();
+        assert!(report.iter().all(|event| seen.insert(event)));
+        assert!(!report.iter().any(|event| seen.insert(event)));
+        assert!(seen.insert(&event(9, Some("a"))));
     }
 }
