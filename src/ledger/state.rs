@@ -172,10 +172,13 @@ impl Ledger {
             self.raise_level(request.op.feature_level());
         }
         self.common.decisions.clear();
-        if !self.clock.is_anchored_by(at.term, entry.stamp.instance_id) && !starts_at_one {
-            self.common.raise_tokens_to(entry.unix_ms);
-        }
         let (before, max_step_ms) = (self.clock.now(), self.common.params.max_step_ms);
+        if !self.clock.is_anchored_by(at.term, entry.stamp.instance_id) {
+            self.components.replication.record_clock_pause(LedgerTime::from_millis(before));
+            if !starts_at_one {
+                self.common.raise_tokens_to(entry.unix_ms);
+            }
+        }
         self.clock.advance(&entry.stamp, at.term, max_step_ms);
         let now = self.clock.now();
         debug_assert!(
@@ -183,6 +186,9 @@ impl Ledger {
             "an entry must not advance the clock by more than max_step_ms"
         );
         debug_assert!(now == before || entry.stamp.term == at.term, "a stale stamp added time");
+        if now - before == max_step_ms {
+            self.components.replication.record_clock_pause(LedgerTime::from_millis(now));
+        }
         self.common.set_wall_clock(now, entry.unix_ms);
     }
 

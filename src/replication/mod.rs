@@ -57,7 +57,7 @@ pub use shard::load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
 pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
 pub(crate) use status::TableView;
 pub use status::{
-    Explanation, FailsafeState, GroupState, GroupStatus, LossStatus, MigrationStatus,
+    Explanation, FailsafeState, GroupService, GroupState, GroupStatus, LossStatus, MigrationStatus,
     MigrationSubject, Migrations, Problem, ProblemCode, RangeStatus, RecentEvents, ReplicaData,
     ReplicaRole, ReplicaState, ReplicaStatus, ServerStatus,
 };

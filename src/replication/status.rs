@@ -25,6 +25,8 @@ use crate::ledger::replication::{
 pub enum GroupState {
     /// A primary has been promoted, and holds the lease or serves on promises.
     Serving,
+    /// The group has such a primary, but that cannot serve or cannot acknowledge writes.
+    Failing,
     /// The primary has lost its lease, and resumes unless an election starts first.
     Suspended,
     /// A replica has been chosen, and is being promoted.
@@ -40,8 +42,9 @@ pub enum GroupState {
 
 impl GroupState {
     /// All states.
-    pub const ALL: [GroupState; 6] = [
+    pub const ALL: [GroupState; 7] = [
         GroupState::Serving,
+        GroupState::Failing,
         GroupState::Suspended,
         GroupState::Promoting,
         GroupState::Electing,
@@ -53,6 +56,7 @@ impl GroupState {
     pub fn as_str(self) -> &'static str {
         match self {
             GroupState::Serving => "serving",
+            GroupState::Failing => "failing",
             GroupState::Suspended => "suspended",
             GroupState::Promoting => "promoting",
             GroupState::Electing => "electing",
@@ -362,7 +366,7 @@ impl RecentEvents {
 pub struct GroupStatus {
     /// Name of the group.
     pub name: String,
-    /// Whether the group has a primary, and if not, why.
+    /// Whether the group is serving, and if not, why.
     pub state: GroupState,
     /// The primary, unless there is none or it is suspended.
     pub primary: Option<String>,
@@ -412,7 +416,52 @@ pub struct GroupStatus {
     pub problems: Vec<Problem>,
 }
 
+/// Whether a group acknowledges writes, as far as the cluster knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupService {
+    /// The group has no primary.
+    NoPrimary,
+    /// The primary has reported a fault.
+    CannotServe,
+    /// Too few replicas are running and in sync to confirm a write.
+    CannotAcknowledge,
+    /// Nothing is known to prevent a write.
+    Serving,
+}
+
+impl GroupService {
+    /// Returns the words for people.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            GroupService::NoPrimary => "no primary",
+            GroupService::CannotServe => "cannot serve",
+            GroupService::CannotAcknowledge => "cannot acknowledge writes",
+            GroupService::Serving => "serving",
+        }
+    }
+}
+
 impl GroupStatus {
+    /// Returns whether the group acknowledges writes. Every presentation of the status uses this.
+    pub fn service(&self) -> GroupService {
+        if self.primary.is_none() {
+            GroupService::NoPrimary
+        } else if self.primary_fault.is_some() {
+            GroupService::CannotServe
+        } else if self.confirming_count() < self.settings.min_in_sync as usize {
+            GroupService::CannotAcknowledge
+        } else {
+            GroupService::Serving
+        }
+    }
+
+    /// Returns the number of replicas, including the primary, that are running and in the in-sync
+    /// set. A primary that serves on promises is running, although it may have no session.
+    pub fn confirming_count(&self) -> usize {
+        let is_running = |r: &ReplicaStatus| r.alive || r.state == ReplicaState::Primary;
+        self.replicas.iter().filter(|replica| replica.in_sync && is_running(replica)).count()
+    }
+
     /// Returns the number of replicas, including the primary, that are known to be running and to
     /// have the group's data. This may be less than the size of the in-sync set.
     pub fn in_sync_count(&self) -> usize {
@@ -612,7 +661,7 @@ impl TableView<'_> {
         let primary = self.primaries.get(&group.name);
         let promotion = primary.and(group.last_promotion.as_ref());
         let replica = |replica| self.replica(group, replica, page, unreachable);
-        GroupStatus {
+        let mut status = GroupStatus {
             name: group.name.clone(),
             state: self.group_state(group, progress),
             primary: primary.map(|primary| primary.node.clone()),
@@ -639,7 +688,11 @@ impl TableView<'_> {
             rev: group.rev,
             replicas: group.replicas.iter().map(replica).collect(),
             problems: self.group_problems(group, page),
+        };
+        if status.state == GroupState::Serving && status.service() != GroupService::Serving {
+            status.state = GroupState::Failing;
         }
+        status
     }
 
     fn failsafe_state(&self, group: &GroupRow) -> FailsafeState {

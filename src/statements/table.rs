@@ -344,7 +344,7 @@ const GROUPS: &[Column] = &[
     integer("shards", "number of shards that the group owns"),
     text("unsafe_options", "unsafe options that are enabled"),
     text("problems", "what keeps the group from being healthy; null if nothing does"),
-    text("state", "serving, suspended, promoting, electing, blocked or frozen"),
+    text("state", "serving, failing, suspended, promoting, electing, blocked or frozen"),
     text("settings", "all group settings, as name=value pairs"),
     boolean("paused", "whether automatic failover and repair are suspended"),
     text("primary_fault", "why the primary cannot serve; null if it can"),

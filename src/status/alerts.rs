@@ -198,7 +198,7 @@ fn began_ms(status: &StatusView, rule: &str, subject: &str) -> Option<u64> {
     match rule {
         "group_no_primary" | "group_primary_failing" => {
             let current = status.group_histories.get(subject)?.timeline.last()?;
-            current.primary.is_none().then_some(current.from_ms)
+            (current.serving == Some(false)).then_some(current.from_ms)
         }
         "schedule_failed" => schedule_alerts::failed_at_ms(status, subject),
         _ => None,

@@ -1,12 +1,14 @@
 //! The alert rules for replica groups, their hosts, and the migrations between groups.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::NodeCallbackError;
-use super::alerts::{Finding, command};
+use super::alerts::{AlertLevel, Finding, command};
 use super::format::{count, escaped, format_duration, name_argument};
-use super::view::{MigrationRow, StatusView};
-use crate::replication::{GroupStatus, LossStatus, ProblemCode, ReplicaStatus};
+use super::view::{GroupHealth, MigrationRow, StatusView};
+use crate::base::CollectTree;
+use crate::replication::{GroupService, GroupStatus, LossStatus, ProblemCode, ReplicaStatus};
 
 /// How long the alert about an unbounded loss stays active. Nothing else could clear it, because
 /// the group is healthy again.
@@ -29,11 +31,9 @@ pub(super) enum GroupCondition {
 
 pub(super) fn condition(group: &GroupStatus) -> GroupCondition {
     let is_degraded = |r: &ReplicaStatus| !r.alive || r.unhealthy.is_some() || r.link_down;
-    if group.primary.is_none() {
+    if group.service() == GroupService::NoPrimary {
         GroupCondition::NoPrimary
-    } else if group.primary_fault.is_some()
-        || running_in_sync(group) < group.settings.min_in_sync as usize
-    {
+    } else if group.service() != GroupService::Serving {
         GroupCondition::NoWrites
     } else if recent_loss(group).is_some() {
         GroupCondition::Damaged
@@ -52,8 +52,20 @@ pub(super) fn condition(group: &GroupStatus) -> GroupCondition {
     }
 }
 
-fn running_in_sync(group: &GroupStatus) -> usize {
-    group.replicas.iter().filter(|replica| replica.alive && replica.in_sync).count()
+/// Returns the health of each group, by name.
+pub(super) fn healths<'a>(
+    groups: impl IntoIterator<Item = &'a GroupStatus>,
+) -> BTreeMap<String, GroupHealth> {
+    let health = |group: &GroupStatus| {
+        let level = match condition(group) {
+            GroupCondition::NoPrimary | GroupCondition::NoWrites => AlertLevel::Critical,
+            GroupCondition::Damaged | GroupCondition::Degraded => AlertLevel::Warning,
+            _ if group.paused || super::history_alerts::is_alarming(group) => AlertLevel::Warning,
+            GroupCondition::Notable | GroupCondition::Healthy => AlertLevel::Ok,
+        };
+        (group.name.clone(), GroupHealth { level, text: group.service().as_str() })
+    };
+    groups.into_iter().map(health).collect_tree()
 }
 
 fn recent_loss(group: &GroupStatus) -> Option<&LossStatus> {
@@ -118,7 +130,7 @@ pub(super) fn no_primary(status: &StatusView) -> Vec<Finding> {
 
 pub(super) fn below_min_in_sync(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
-        let running = running_in_sync(group);
+        let running = group.confirming_count();
         if running >= group.settings.min_in_sync as usize {
             return None;
         }

@@ -22,6 +22,11 @@ pub(super) fn is_reported(group: &GroupStatus) -> bool {
     [failover_age, flapping_age, loss_age, failsafe_age].iter().any(|age| age(group).is_some())
 }
 
+/// Returns whether one of those reports is more than information.
+pub(super) fn is_alarming(group: &GroupStatus) -> bool {
+    flapping_age(group).or(loss_age(group)).is_some()
+}
+
 fn failover_age(group: &GroupStatus) -> Option<Duration> {
     group.recent.failovers.first().copied().filter(|age| *age < EVENT_WINDOW)
 }

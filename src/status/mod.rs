@@ -30,7 +30,9 @@ pub use self::overview::{
 };
 pub(crate) use self::reader::LevelReader;
 pub use self::search::{Matches, SearchResults, locks, search};
-pub use self::timeline::{GroupHistory, TimelineSpan};
+#[cfg(test)]
+pub(crate) use self::timeline::timeline;
+pub use self::timeline::{GroupHistory, SpanBound, TimelineSpan};
 pub use crate::node::ledger_events::{LedgerEvent, LedgerEventKind, LedgerEvents};
 
 use std::collections::BTreeMap;
@@ -163,6 +165,7 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     status.health = summary::health(&status);
     // Only now, because the alerts and the summary count what is left out.
     status.groups.iter_mut().for_each(keep_worst);
+    status.group_health = group_alerts::healths(status.known_groups());
     if let Some(errors) = &mut status.callback_errors {
         errors.truncate(overview::OVERVIEW_STATUSES_MAX);
     }
@@ -192,6 +195,9 @@ fn command(node: &Node, status: &StatusView) -> Option<String> {
     let mut command = format!("tenure --connect {}", shell_quote(&addresses));
     if Config::new().get("cluster_id").is_ok_and(|default| default != status.cluster_id) {
         command += &format!(" --set cluster_id={}", shell_quote(&status.cluster_id));
+    }
+    if let Some(path) = node.config().get("secret_file").ok().filter(|path| !path.is_empty()) {
+        command += &format!(" --set secret_file={}", shell_quote(path));
     }
     Some(command)
 }
@@ -493,6 +499,7 @@ fn lock_row(busy: &BusyLock) -> LockRow {
             .map(|h| HolderRow { name: h.node.clone(), token: h.token.0, held_for: h.held_for })
             .collect(),
         holder_count: holders.len(),
+        delay: busy.contenders.delay,
         ..LockRow::default()
     };
     let Some(first) = holders.first() else { return row };

@@ -169,8 +169,8 @@ impl Node {
         let totals = GroupTotals::of(&statuses);
         statuses.sort_by_cached_key(condition);
         // Prometheus would miss the first increase of a counter that appears only with it.
-        let counts = |group: &GroupStatus| {
-            (group.name.clone(), GroupHistory { timeline: Vec::new(), counts: group.recent.counts })
+        let counts = |GroupStatus { name, recent, .. }: &GroupStatus| {
+            (name.clone(), GroupHistory { counts: recent.counts, ..GroupHistory::default() })
         };
         let mut histories: BTreeMap<_, _> =
             statuses.iter().take(OVERVIEW_COUNTERS_MAX).map(counts).collect_tree();

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::group_alerts::condition;
+use super::group_alerts::{condition, healths};
 use super::overview::{BusyLock, busiest, schedule_overviews};
 use super::timeline::{GroupHistory, read_histories};
-use super::view::{LockRow, SCHEMA, ScheduleRow};
+use super::view::{GroupHealth, LockRow, SCHEMA, ScheduleRow};
 use super::{lock_row, schedule_row, view};
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::{escape, unescape};
@@ -65,6 +65,7 @@ pub struct SearchResults {
     locks: Outcome<LockRow>,
     schedules: Outcome<ScheduleRow>,
     groups: Outcome<GroupStatus>,
+    group_health: BTreeMap<String, GroupHealth>,
     group_histories: BTreeMap<String, GroupHistory>,
 }
 
@@ -94,6 +95,7 @@ pub fn search(node: &Node, text: &str) -> SearchResults {
         schema: SCHEMA,
         locks: ledger().and_then(|ledger| find_locks(ledger, &forms, ROWS_MAX)).into(),
         schedules: ledger().and_then(|ledger| find_schedules(node, ledger, text)).into(),
+        group_health: healths(groups.iter().flat_map(|groups| &groups.rows)),
         groups: groups.into(),
         group_histories,
     }

@@ -1,14 +1,16 @@
 //! A group's timeline: who was primary when, and why there was none in between.
+//!
+//! The ledger does not see writes, and its clock stops while the cluster has no quorum. Each gap
+//! therefore says what the recorded events prove about its length, which may be nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::base::Result;
 use crate::base::escape::printable;
-use crate::base::text::format_duration;
 use crate::base::time::millis;
-use crate::base::{LedgerTime, Result};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::GroupCounts;
 use crate::ledger::{HistoryEntry, HistoryKind, HistoryQuery, TIMELINES_MAX};
@@ -16,18 +18,15 @@ use crate::node::EventLevel;
 use crate::node::reports::ledger_history::{describe_lapse, describe_loss};
 use crate::replication::GroupStatus;
 
-/// Maximum number of spans in a timeline.
-const SPANS_MAX: usize = 20;
-/// Leader changes and clock skew can explain a shorter pause of the ledger clock.
-const OUTAGE_MIN: Duration = Duration::from_secs(2);
-/// The ledger clock may lose this fraction of the time, 100 ppm, to an oscillator that runs slow.
-const DRIFT_DIVISOR: u32 = 10_000;
+const RESUMED: &str = "lease acquired again";
 
 /// What the history says about one group.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct GroupHistory {
     /// The latest spans, oldest first.
     pub timeline: Vec<TimelineSpan>,
+    /// Whether the group had a primary before the first span.
+    pub truncated: bool,
     /// The totals since the group was created.
     pub counts: GroupCounts,
 }
@@ -37,8 +36,8 @@ impl GroupHistory {
     pub(super) fn last_failover(&self) -> Option<(&str, &TimelineSpan)> {
         self.timeline.windows(3).rev().find_map(|spans| match spans {
             [before, gap, after]
-                if gap.primary.is_none()
-                    && gap.level == EventLevel::Critical
+                if gap.level == EventLevel::Critical
+                    && gap.primary.is_none()
                     && before.epoch != after.epoch =>
             {
                 Some((before.primary.as_deref()?, gap))
@@ -48,11 +47,23 @@ impl GroupHistory {
     }
 }
 
-/// A period in which one primary served, or none did.
+/// How the real length of a period compares with that of its span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SpanBound {
+    /// A primary has measured the gap, but not the delays around it.
+    AtLeast,
+    /// The gap starts at the last renewal of the previous primary. Or the span has a primary, which
+    /// may have failed long before the next span starts.
+    AtMost,
+    /// The gap starts when the cluster has noticed it.
+    Unknown,
+}
+
+/// A period in which one server was the primary, or a *gap* in which none was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TimelineSpan {
-    /// The start, in Unix ms. If a lease has expired, the gap starts at its last renewal, even if
-    /// the cluster has had no quorum since.
+    /// The start, in Unix ms.
     pub from_ms: u64,
     /// The end, in Unix ms; `None` for the current span.
     pub to_ms: Option<u64>,
@@ -60,10 +71,41 @@ pub struct TimelineSpan {
     pub primary: Option<String>,
     /// The primary's epoch.
     pub epoch: Option<u64>,
+    /// What the length of the span means; `None` if it needs no caveat.
+    pub bound: Option<SpanBound>,
+    /// Whether the group was serving; `None` if it may have been for part of the time.
+    pub serving: Option<bool>,
     /// Severity.
     pub level: EventLevel,
     /// Why the span began.
     pub reason: String,
+}
+
+impl TimelineSpan {
+    fn gap((from_ms, bound): (u64, SpanBound), reason: String) -> TimelineSpan {
+        TimelineSpan {
+            from_ms,
+            to_ms: None,
+            primary: None,
+            epoch: None,
+            bound: Some(bound),
+            serving: Some(false),
+            level: EventLevel::Critical,
+            reason,
+        }
+    }
+
+    /// Returns a span in which the primary that an event leaves in place has no lease.
+    fn unleased(HistoryEntry { event, .. }: &HistoryEntry, from_ms: u64, why: String) -> Self {
+        TimelineSpan {
+            primary: event.successor.clone().or_else(|| event.holder.clone()),
+            epoch: event.token.map(|epoch| epoch.0),
+            bound: None,
+            serving: None,
+            level: EventLevel::Warning,
+            ..TimelineSpan::gap((from_ms, SpanBound::Unknown), why)
+        }
+    }
 }
 
 /// Returns the history of each group, by name.
@@ -76,62 +118,73 @@ pub(super) fn read_histories(
         let names = groups.iter().map(|group| group.name.clone()).collect();
         let entries = ledger.read(HistoryQuery::Timelines(names))?.entries;
         for group in groups {
-            let own = entries.iter().filter(|entry| entry.event.group() == Some(&group.name));
-            let timeline = timeline(own, group.settings.lease_ttl);
-            let counts = group.recent.counts;
-            histories.insert(group.name.clone(), GroupHistory { timeline, counts });
+            let own = || entries.iter().filter(|entry| entry.event.group() == Some(&group.name));
+            let timeline = timeline(own(), group.settings.lease_ttl);
+            let is_whole = own().any(|entry| entry.event.kind == HistoryKind::FirstPrimary);
+            let truncated = !is_whole && own().any(|entry| entry.event.token.is_some());
+            let history = GroupHistory { timeline, truncated, counts: group.recent.counts };
+            histories.insert(group.name.clone(), history);
         }
     }
     Ok(histories)
 }
 
-fn timeline<'a>(
+/// Returns the spans that a group's events show.
+pub(crate) fn timeline<'a>(
     entries: impl IntoIterator<Item = &'a HistoryEntry>,
     lease_ttl: Duration,
 ) -> Vec<TimelineSpan> {
-    let mut builder = TimelineBuilder { lease_ttl, ..TimelineBuilder::default() };
+    let mut builder =
+        TimelineBuilder { lease_ttl_ms: millis(lease_ttl), ..TimelineBuilder::default() };
     entries.into_iter().for_each(|entry| builder.add(entry));
-    builder.spans.split_off(builder.spans.len().saturating_sub(SPANS_MAX))
+    builder.spans
 }
 
-/// Adds an outage of the cluster to the reason for a span.
-fn with_outage(reason: String, outage: Duration, had_failsafe: bool) -> String {
-    if outage.is_zero() {
-        return reason;
-    }
-    let cover = if had_failsafe { ", which failsafe may have covered in part" } else { "" };
-    format!("{reason}; the cluster had no quorum for {}{cover}", format_duration(outage))
+/// The end of the current primary's lease. Only later events tell whether it kept serving.
+#[derive(Clone, Copy)]
+struct LostLease {
+    at_ms: u64,
+    /// The index of the span that it has started.
+    span: usize,
+    /// The start of the gap, if the primary did not keep serving.
+    gap: (u64, SpanBound),
+    /// When the primary acquired the lease again.
+    resumed_ms: Option<u64>,
 }
 
 #[derive(Default)]
 struct TimelineBuilder {
     spans: Vec<TimelineSpan>,
-    /// The span that began when the current primary lost its lease. Only later events tell whether
-    /// that primary kept serving.
-    unleased_from: Option<usize>,
-    /// For how much of that span the cluster had no quorum.
-    outage: Duration,
+    lost_lease: Option<LostLease>,
     /// True while the current primary cannot serve, with or without its lease.
     is_failing: bool,
-    /// The Unix time and the ledger time of the previous event.
-    previous: Option<(u64, LedgerTime)>,
-    lease_ttl: Duration,
+    /// True while too few replicas are in sync to acknowledge a write.
+    lacks_replicas: bool,
+    lease_ttl_ms: u64,
 }
 
 impl TimelineBuilder {
     fn push(&mut self, mut span: TimelineSpan) {
         if let Some(last) = self.spans.last_mut() {
-            // The clocks of successive leaders may disagree.
-            span.from_ms = span.from_ms.max(last.from_ms);
+            // The clocks of successive leaders may disagree, and a renewal may precede a promotion.
+            if span.from_ms < last.from_ms {
+                span.from_ms = last.from_ms;
+                span.bound = span.bound.map(|_| SpanBound::Unknown);
+            }
             last.to_ms = Some(span.from_ms);
+            if last.primary.is_some() {
+                last.bound = (span.bound == Some(SpanBound::Unknown)).then_some(SpanBound::AtMost);
+            }
         }
         self.spans.push(span);
     }
 
-    fn is_on_failsafe(&self, unleased_from: Option<usize>) -> bool {
-        unleased_from.is_some_and(|index| {
-            index + 1 == self.spans.len() && self.spans[index].level == EventLevel::Warning
-        })
+    /// Starts a span of the primary that an event leaves in place.
+    fn push_primary(&mut self, entry: &HistoryEntry, level: EventLevel, reason: String) {
+        let is_serving = !self.is_failing && !self.lacks_replicas;
+        let level = if is_serving { level } else { EventLevel::Critical };
+        let span = TimelineSpan::unleased(entry, entry.unix_ms, reason);
+        self.push(TimelineSpan { serving: Some(is_serving), level, ..span });
     }
 
     /// Starts a gap, or adds a reason to the current one.
@@ -143,220 +196,111 @@ impl TimelineBuilder {
         }
     }
 
-    /// Returns for how long the ledger clock has stood still since the previous event, which it
-    /// does while there is no quorum. Ignores what elections and clock drift can explain.
-    fn outage_before(&mut self, entry: &HistoryEntry) -> Option<Duration> {
-        let (unix_ms, clock) = self.previous.replace((entry.unix_ms, entry.clock))?;
-        let elapsed = Duration::from_millis(entry.unix_ms.saturating_sub(unix_ms));
-        let pause = elapsed.saturating_sub(entry.clock - clock);
-        (pause >= OUTAGE_MIN.max(elapsed / DRIFT_DIVISOR)).then_some(pause)
-    }
-
     fn add(&mut self, entry: &HistoryEntry) {
-        // A primary that survives an outage longer than its lease reports it. So if the next event
-        // is the end of the lease, the primary has not renewed that since the outage began.
-        let outage = self.outage_before(entry).filter(|outage| *outage >= self.lease_ttl);
-        let event = &entry.event;
-        let at_ms = entry.unix_ms;
+        use EventLevel::{Busy, Critical, Info, Ok};
+
+        let (event, at_ms) = (&entry.event, entry.unix_ms);
         let note = printable(event.note.as_deref().unwrap_or("reason unknown"));
-        let holder = printable(event.holder.as_deref().unwrap_or_default());
-        let served = |level, reason: String| TimelineSpan {
-            from_ms: at_ms,
-            to_ms: None,
-            primary: event.successor.clone().or_else(|| event.holder.clone()),
-            epoch: event.token.map(|epoch| epoch.0),
-            level,
-            reason,
-        };
-        let gap = |reason| TimelineSpan {
-            primary: None,
-            epoch: None,
-            ..served(EventLevel::Critical, reason)
-        };
-        let unleased_from = self.unleased_from.take();
-        self.is_failing = event.kind == HistoryKind::PrimaryFailing
-            || self.is_failing
-                && event.successor.is_none()
-                && event.kind != HistoryKind::PrimaryRecovered;
+        let noticed = (at_ms, SpanBound::Unknown);
+        let is_in_gap = self.spans.last().is_some_and(|last| last.primary.is_none());
+        let unleased = self.lost_lease.filter(|lost| lost.resumed_ms.is_none());
+        self.lacks_replicas = event.lacks_replicas.unwrap_or(self.lacks_replicas);
+        if event.successor.is_some() {
+            (self.is_failing, self.lost_lease) = (false, None);
+        }
         match event.kind {
-            HistoryKind::LeaseResumed | HistoryKind::LeaseLapsed { .. } if self.is_failing => {}
-            HistoryKind::FirstPrimary => self.push(served(EventLevel::Ok, "first primary".into())),
+            HistoryKind::FirstPrimary => self.push_primary(entry, Ok, "first primary".into()),
             HistoryKind::Failover { max_loss_ms } => {
                 let (level, loss) = describe_loss(max_loss_ms);
-                self.push(served(level, format!("failover: {loss} ({note})")));
+                self.push_primary(entry, level, format!("failover: {loss} ({note})"));
             }
             HistoryKind::HandedOver { downtime_us, after_fault } => {
-                let from_ms = at_ms.saturating_sub(downtime_us.div_ceil(1_000));
-                self.extend_gap(TimelineSpan { from_ms, level: EventLevel::Info, ..gap(note) });
-                let (level, change) = if after_fault {
-                    (EventLevel::Busy, "failover")
-                } else {
-                    (EventLevel::Ok, "switchover")
-                };
-                self.push(served(level, format!("{change}: no acknowledged write was lost")));
+                let start = (at_ms.saturating_sub(downtime_us / 1_000), SpanBound::AtLeast);
+                let level = if after_fault { Critical } else { Info };
+                self.extend_gap(TimelineSpan { level, ..TimelineSpan::gap(start, note) });
+                let (level, kind) =
+                    if after_fault { (Busy, "failover") } else { (Ok, "switchover") };
+                self.push_primary(entry, level, format!("{kind}: no acknowledged write was lost"));
             }
-            HistoryKind::LeaseLost { is_armed, silence }
-                if is_armed || !self.is_on_failsafe(unleased_from) =>
-            {
-                self.unleased_from = Some(self.spans.len());
-                // `silence` is in ledger time, which omits the outage.
-                self.outage = outage.unwrap_or_default();
-                let from_ms =
-                    at_ms.saturating_sub(millis(silence.unwrap_or_default() + self.outage));
-                let note = with_outage(note, self.outage, false);
-                if is_armed && self.spans.last().is_none_or(|last| last.primary.is_some()) {
+            HistoryKind::LeaseLost { is_armed, .. } if !is_in_gap && unleased.is_none() => {
+                let renewal = event.since_renewal.map(|time| at_ms.saturating_sub(millis(time)));
+                let gap = renewal.map_or(noticed, |renewal_ms| (renewal_ms, SpanBound::AtMost));
+                let span = self.spans.len();
+                self.lost_lease = Some(LostLease { at_ms, span, gap, resumed_ms: None });
+                if is_armed {
                     let reason = format!("{note}; serving only if failsafe covers it");
-                    self.push(TimelineSpan { from_ms, ..served(EventLevel::Warning, reason) });
+                    self.push(TimelineSpan::unleased(entry, gap.0, reason));
                 } else {
-                    self.extend_gap(TimelineSpan { from_ms, ..gap(note) });
+                    self.push(TimelineSpan::gap(gap, note));
                 }
-            }
-            HistoryKind::LeaseResumed => {
-                self.unleased_from = unleased_from;
-                self.push(served(EventLevel::Ok, "lease acquired again".into()));
-            }
-            HistoryKind::LeaseLapsed { duration, downtime } => {
-                // The primary's own account replaces that of the ledger.
-                let mut from_ms = at_ms.saturating_sub(millis(duration));
-                if let Some(first) =
-                    unleased_from.and_then(|index| self.spans.drain(index..).next())
-                {
-                    from_ms = from_ms.min(first.from_ms);
-                }
-                let reason = format!("{holder} {}", describe_lapse(duration, downtime));
-                if downtime < duration {
-                    self.push(TimelineSpan {
-                        from_ms,
-                        ..served(EventLevel::Warning, reason.clone())
-                    });
-                    // The report does not say when writes stopped. Assume that it was at the end.
-                    from_ms = at_ms.saturating_sub(millis(downtime));
-                }
-                if !downtime.is_zero() {
-                    self.push(TimelineSpan { from_ms, ..gap(reason) });
-                }
-                self.push(served(EventLevel::Ok, "lease acquired again".into()));
             }
             HistoryKind::ElectionStarted | HistoryKind::LeaseLost { .. } => {
-                // The replicas of a primary that serves on promises do not start an election soon.
-                if let Some([last]) = unleased_from.and_then(|index| self.spans.get_mut(index..))
-                    && at_ms.saturating_sub(last.from_ms)
-                        <= millis(3 * self.lease_ttl + self.outage)
-                {
-                    let note = with_outage(note, self.outage, last.primary.is_some());
-                    *last = TimelineSpan { from_ms: last.from_ms, ..gap(note) };
-                } else {
-                    self.extend_gap(gap(note));
-                }
+                // Long after the last renewal, that time says little about a primary with promises.
+                let is_recent = |lost: &LostLease| at_ms <= lost.at_ms + 2 * self.lease_ttl_ms;
+                let lost = unleased.filter(|lost| !is_in_gap && is_recent(lost));
+                lost.inspect(|lost| self.spans.truncate(lost.span));
+                self.extend_gap(TimelineSpan::gap(lost.map_or(noticed, |lost| lost.gap), note));
+            }
+            HistoryKind::LeaseResumed => {
+                self.lost_lease =
+                    unleased.map(|lost| LostLease { resumed_ms: Some(at_ms), ..lost });
+                self.push_primary(entry, Ok, RESUMED.into());
+            }
+            HistoryKind::LeaseLapsed { duration, downtime } => {
+                self.add_lapse(entry, duration, downtime);
             }
             HistoryKind::ElectionBlocked => {
-                self.extend_gap(gap(format!("the election was blocked: {note}")))
+                let reason = format!("the election was blocked: {note}");
+                self.extend_gap(TimelineSpan::gap(noticed, reason));
             }
-            HistoryKind::Recovered => self.extend_gap(gap(note)),
-            HistoryKind::PrimaryFailing => {
-                self.extend_gap(gap(format!("{holder} could not serve: {note}")));
+            HistoryKind::Recovered => self.extend_gap(TimelineSpan::gap(noticed, note)),
+            HistoryKind::PrimaryFailing
+            | HistoryKind::PrimaryRecovered
+            | HistoryKind::GroupChanged => {
+                if event.kind != HistoryKind::GroupChanged {
+                    self.is_failing = event.kind == HistoryKind::PrimaryFailing;
+                }
+                // Replicas that cannot reach the cluster may still confirm a primary with promises.
+                if !is_in_gap && unleased.is_none() {
+                    self.push_primary(
+                        entry,
+                        Ok,
+                        event.note.as_ref().map_or("recovered".into(), |_| note),
+                    );
+                }
             }
-            HistoryKind::PrimaryRecovered => self.push(served(EventLevel::Ok, "recovered".into())),
-            HistoryKind::GroupDropped => self.spans.clear(),
+            HistoryKind::GroupDropped => {
+                *self = TimelineBuilder { lease_ttl_ms: self.lease_ttl_ms, ..Default::default() };
+            }
             HistoryKind::LockLost(_)
             | HistoryKind::RunFailed
             | HistoryKind::SwitchoverRequested
             | HistoryKind::SwitchoverFailed
             | HistoryKind::Command
             | HistoryKind::CommandFailed
-            | HistoryKind::Rebalance
-            | HistoryKind::GroupChanged => {}
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ledger::HistoryEvent;
-    use HistoryKind::*;
-
-    const FAILOVER: HistoryKind = Failover { max_loss_ms: Some(0) };
-    const ARMED: HistoryKind = LeaseLost { is_armed: true, silence: None };
-
-    /// Returns who serves from which second. `a` is the first primary, and `b` its successor.
-    fn spans(events: &[(u64, HistoryKind)]) -> String {
-        let entry = |(seconds, kind): &(u64, HistoryKind)| {
-            let event = HistoryEvent {
-                holder: Some("a".into()),
-                successor: matches!(kind, Failover { .. } | HandedOver { .. }).then(|| "b".into()),
-                ..HistoryEvent::new(*kind, None)
-            };
-            let clock = LedgerTime::from_millis(seconds * 1_000);
-            HistoryEntry { seq: 0, clock, coalesced: 0, event, unix_ms: seconds * 1_000 }
-        };
-        let entries: Vec<_> = [(1, FirstPrimary)].iter().chain(events).map(entry).collect();
-        let spans = timeline(&entries, Duration::from_secs(2));
-        assert!(spans.windows(2).all(|pair| pair[0].to_ms == Some(pair[1].from_ms)));
-        let label = |span: &TimelineSpan| {
-            format!("{}{}", span.primary.as_deref().unwrap_or("gap"), span.from_ms / 1_000)
-        };
-        Vec::from_iter(spans.iter().map(label)).join(" ")
-    }
-
-    #[test]
-    fn gap_lasts_from_the_failure_to_the_promotion() {
-        let crash = [(10, ARMED), (11, ElectionStarted), (13, ElectionBlocked), (60, FAILOVER)];
-        assert_eq!(spans(&crash), "a1 gap10 b60");
-        let handover = HandedOver { downtime_us: 1_000_000, after_fault: true };
-        assert_eq!(spans(&[(10, PrimaryFailing), (15, handover)]), "a1 gap10 b15");
-        assert_eq!(spans(&[(10, PrimaryFailing), (12, ARMED), (13, LeaseResumed)]), "a1 gap10");
-        assert_eq!(
-            spans(&[(10, ARMED), (12, LeaseLost { is_armed: false, silence: None })]),
-            "a1 gap10"
-        );
-        assert_eq!(spans(&[(15, handover)]), "a1 gap14 b15");
-        assert_eq!(
-            spans(&[(10, ARMED), (50, ElectionStarted), (51, FAILOVER)]),
-            "a1 a10 gap50 b51"
-        );
-    }
-
-    #[test]
-    fn outage_of_the_ledger_is_a_gap_unless_failsafe_covers_it() {
-        let duration = Duration::from_secs(40);
-        let outage = |downtime| {
-            spans(&[(50, ARMED), (50, LeaseResumed), (50, LeaseLapsed { duration, downtime })])
-        };
-        assert_eq!(outage(Duration::ZERO), "a1 a10 a50");
-        assert_eq!(outage(duration), "a1 gap10 a50");
-        assert_eq!(outage(Duration::from_secs(1)), "a1 a10 gap49 a50");
-    }
-
-    #[test]
-    fn gap_includes_an_outage_that_the_primary_has_not_survived() {
-        let entry = |kind, unix_s: u64, clock_s: u64| {
-            let event = HistoryEvent { holder: Some("a".into()), ..HistoryEvent::new(kind, None) };
-            let clock = LedgerTime::from_millis(clock_s * 1_000);
-            HistoryEntry { seq: 0, clock, coalesced: 0, event, unix_ms: unix_s * 1_000 }
-        };
-        let ttl = Duration::from_secs(2);
-        // When the lease ends, by how much the ledger clock is behind, and the gap's length.
-        for (at_s, behind_s, gap_s) in [(60, 18, 21), (86_400, 18, 21), (60, 1, 3), (86_400, 5, 3)]
-        {
-            for is_armed in [false, true] {
-                let entries = [
-                    entry(FirstPrimary, 0, 0),
-                    entry(LeaseLost { is_armed, silence: Some(ttl) }, at_s, at_s - behind_s),
-                    entry(ElectionStarted, at_s, at_s - behind_s),
-                    entry(FAILOVER, at_s + 1, at_s + 1 - behind_s),
-                ];
-                let spans = timeline(&entries, ttl);
-                assert_eq!((spans.len(), &spans[1].primary), (3, &None));
-                assert_eq!(spans[2].from_ms - spans[1].from_ms, gap_s * 1_000, "{spans:?}");
-                assert_eq!(spans[1].reason.contains("no quorum for 18 s"), behind_s == 18);
-            }
+            | HistoryKind::Rebalance => {}
         }
     }
 
-    #[test]
-    fn timeline_is_ordered_and_belongs_to_one_group() {
-        assert_eq!(spans(&[(10, ElectionStarted), (5, FAILOVER)]), "a1 gap10 b10");
-        assert_eq!(spans(&[(10, GroupDropped), (20, FirstPrimary)]), "a20");
+    /// Replaces the ledger's account of a time without a lease by the primary's own.
+    fn add_lapse(&mut self, entry: &HistoryEntry, duration: Duration, downtime: Duration) {
+        // The ledger sees no lapse during an outage, so its last one may be an earlier one.
+        let is_this = |at_ms: u64| entry.unix_ms <= at_ms + millis(duration) + self.lease_ttl_ms;
+        let lost = self.lost_lease.take().filter(|lost| lost.resumed_ms.is_some_and(is_this));
+        let end_ms = lost.and_then(|lost| lost.resumed_ms).unwrap_or(entry.unix_ms);
+        let measured = (end_ms.saturating_sub(millis(duration)), SpanBound::AtLeast);
+        // A primary that was paused has not counted the pause.
+        let start = lost.map(|lost| lost.gap).filter(|gap| gap.0 < measured.0).unwrap_or(measured);
+        lost.inspect(|lost| self.spans.truncate(lost.span));
+        let reason = format!("the primary {}", describe_lapse(duration, downtime));
+        self.push(if downtime < duration {
+            // The report does not say when the downtime was, so it is not drawn.
+            let serving = downtime.is_zero().then_some(true);
+            TimelineSpan { serving, ..TimelineSpan::unleased(entry, start.0, reason) }
+        } else {
+            TimelineSpan::gap(start, reason)
+        });
+        let resumed = HistoryEntry { unix_ms: end_ms, ..entry.clone() };
+        self.push_primary(&resumed, EventLevel::Ok, RESUMED.into());
     }
 }

@@ -19,7 +19,7 @@ use crate::node::{
     ClientCertificate, EngineKind, EventLevel, LeaseState, MemberHealth, NextRenewal, ProcessInfo,
 };
 use crate::orchestrator::RunState;
-use crate::replication::{GroupState, GroupStatus};
+use crate::replication::{GroupService, GroupState, GroupStatus};
 use crate::status::{GroupHistory, NodeCallbackError};
 
 /// Schema version.
@@ -96,6 +96,8 @@ pub struct StatusView {
     /// example without a quorum. A server then lists its own groups, as far as it knows their
     /// state.
     pub groups: Option<Vec<GroupStatus>>,
+    /// The health of each of those groups, by name.
+    pub group_health: BTreeMap<String, GroupHealth>,
     /// Without a leader, the 200 least healthy groups in this member's copy of the ledger.
     pub last_known: Option<LastKnownGroups>,
     /// The counters of the 1,000 least healthy groups, and the timeline of each listed group. Empty
@@ -156,6 +158,15 @@ pub struct HealthRow {
     pub text: String,
 }
 
+/// Human-readable health of a replica group.
+#[derive(Clone, Debug, Serialize)]
+pub struct GroupHealth {
+    /// Severity.
+    pub level: AlertLevel,
+    /// Whether the group acknowledges writes; see [`GroupService::as_str`].
+    pub text: &'static str,
+}
+
 /// Ledger counts. All are null while there is no quorum.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CountsRow {
@@ -180,7 +191,7 @@ pub struct CountsRow {
 pub struct GroupTotals {
     /// The groups in each state.
     pub states: BTreeMap<&'static str, u64>,
-    /// The groups with a primary that can serve.
+    /// The groups that can acknowledge writes.
     pub serving: u64,
     /// The groups with fewer replicas in sync than their size.
     pub under_replicated: u64,
@@ -192,7 +203,7 @@ impl GroupTotals {
         totals.states.extend(GroupState::ALL.iter().map(|state| (state.as_str(), 0)));
         for group in groups {
             *totals.states.entry(group.state.as_str()).or_default() += 1;
-            totals.serving += u64::from(group.primary.is_some() && group.primary_fault.is_none());
+            totals.serving += u64::from(group.service() == GroupService::Serving);
             totals.under_replicated += u64::from(super::group_alerts::is_under_replicated(group));
         }
         totals
@@ -445,6 +456,9 @@ pub struct LockRow {
     /// Time since the lock was granted.
     #[serde(rename = "held_ms", with = "json::optional_millis")]
     pub held_for: Option<Duration>,
+    /// Remaining lock-delay, during which the lock is granted to nobody.
+    #[serde(rename = "delay_ms", with = "json::millis")]
+    pub delay: Duration,
     /// The first 100 waiters, in queue order.
     pub waiters: Vec<WaiterRow>,
     /// Number of waiters.

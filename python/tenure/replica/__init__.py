@@ -270,10 +270,11 @@ class GroupStatus(GroupSettings):
     """
 
     name: str
-    state: Literal["serving", "suspended", "promoting", "electing", "blocked", "frozen"]
+    state: Literal["serving", "failing", "suspended", "promoting", "electing", "blocked", "frozen"]
     """Whether the group has a primary, and if not, why.
 
-    A group is ``blocked`` if the reports so far allow no safe election, and ``frozen`` until an
+    A group is ``failing`` if its primary cannot serve, or cannot acknowledge writes.
+    It is ``blocked`` if the reports so far allow no safe election, and ``frozen`` until an
     operator confirms the replication table after a forced recovery. A ``suspended`` primary has
     lost its lease, and resumes unless an election starts first.
     """

@@ -4,13 +4,15 @@ import { html, nothing } from "./lit-html/lit-html.js";
 import { card, list, prose, table } from "./card.js";
 import { command, matches, shortened } from "./controls.js";
 import { shape, state } from "./graphics.js";
-import { clock, count, plural, SECOND, duration, latency } from "./format.js";
+import { clock, count, plural, SECOND, duration, latency, readable } from "./format.js";
 
 const SLOW_FSYNC_US = 50_000;
 
 const ALERTS_SHOWN = 6;
 const COUNTERS_SHOWN = 4;
 const EVENTS_SHOWN = 8;
+/** The number of events at which the server cuts the list. */
+const EVENTS_LISTED = 30;
 
 /** Returns the labels and values of the numbers about what this cluster is used for. */
 function countersOf({ counts, shards, gates, gates_truncated: isCut, schedules } = {}) {
@@ -45,28 +47,15 @@ export function alerts(items, now) {
   const causes = list(items).filter((item) => item.caused_by == null);
   const [shown, more] = shortened("alerts", causes, ALERTS_SHOWN);
   const also = (cause) => list(items).filter((item) => items[item.caused_by] === cause)
-    .map((item) => `${item.title}.`).join(" ");
+    .map((item) => `${readable(item.title ?? item.id)}.`).join(" ");
   return html`<ul class="alerts" aria-label="Alerts">${shown.map((item) =>
     html`<li class=${item.level ?? "info"}>${shape(item.level, 16)}<div>
-      <h2>${item.title ?? item.id}${
+      <h2>${readable(item.title ?? item.id)}${
         item.began_ms ? html` <small>${clock(item.began_ms, now)}, ${
           duration(Math.max(0, now - item.began_ms))} ago</small>` : nothing
       }</h2><p>${prose(item.text)}</p>${also(item) && html`<p class="soft">Also: ${also(item)}</p>`
       }</div>${item.fix ? command(item.fix) : nothing}</li>`)
   }</ul>${more}`;
-}
-
-/** Counts the healthy members. Without a leader, only the reachable members can be counted. */
-function tally(members) {
-  const of = (name, rows = members) => rows.filter((m) => m.state === name).length;
-  const responding = members.filter((m) => m.rtt_us != null).length;
-  if (!responding) return "last known";
-  const voters = members.filter((m) => m.role !== "learner");
-  if (!voters.length) return "the others are not known yet";
-  if (of("unknown")) return `${responding} of ${members.length} reachable`;
-  const spare = of("healthy", voters) - Math.floor(voters.length / 2) - 1;
-  return `${of("healthy")} of ${members.length} healthy${spare < 0 ? ", no quorum"
-    : voters.length > 1 ? `, tolerates ${plural(spare, "failure", "failures")}` : ""}`;
 }
 
 function memberState(m) {
@@ -102,7 +91,7 @@ export function members(all) {
   const rows = list(all);
   const shown = rows.filter((m) => matches(m.name, m.address));
   if (!rows.length) return nothing;
-  return card("members", "Members", tally(rows), table({
+  return card("members", "Members", "", table({
     shown,
     head: html`<th>Member</th><th>State</th><th class="right">Lag</th>
       <th class="right mid">Fsync p99</th><th class="right mid">Certificate</th>`,
@@ -114,7 +103,9 @@ export function events(all, now) {
   const sorted = list(all).toSorted((a, b) => b[0] - a[0]);
   const [latest, more] = shortened("events", sorted, EVENTS_SHOWN);
   if (!latest.length) return nothing;
-  return card("events", "Recent events", "", html`<ul class="events">${latest.map(([at, level, text]) =>
-        html`<li><time>${clock(at, now)}</time>${shape(level, 13)}<span>${prose(text)}</span>
-        </li>`)}</ul>${more}`);
+  const note = sorted.length < EVENTS_LISTED ? ""
+    : html`only the latest; <code>tenure events --limit N</code> lists more`;
+  return card("events", "Recent events", note, html`<ul class="events">${
+    latest.map(([at, level, text]) => html`<li><time>${clock(at, now)}</time>${
+      shape(level, 13)}<span>${prose(text)}</span></li>`)}</ul>${more}`);
 }

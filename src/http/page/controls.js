@@ -7,8 +7,6 @@ export const ui = {
   find: "",
   /** IDs of the rows and lists that the user has toggled. */
   open: new Set(),
-  /** Whether the lock list is expanded. */
-  allLocks: false,
   /** The `tenure` command with its connection options. Unset for a standalone node. */
   tenure: null,
   /** The last command copied. */
@@ -48,11 +46,13 @@ export function toggle(event, id) {
 export const expander = (id, text, isOpen = ui.open.has(id)) =>
   html`<button class="expander" aria-expanded=${isOpen}><b>${text}</b></button>`;
 
-/** Returns the first `limit` rows, and a button that shows the others. */
+/** Returns the rows to show, and a button that shows more. It stays, and so keeps the focus. */
 export function shortened(id, rows, limit) {
-  if (rows.length <= limit || ui.open.has(id)) return [rows, nothing];
-  return [rows.slice(0, limit), html`<p class="rest"><button @click=${
-    (event) => toggle(event, id)}>Show ${rows.length - limit} more</button></p>`];
+  if (rows.length <= limit) return [rows, nothing];
+  const isOpen = ui.open.has(id);
+  return [isOpen ? rows : rows.slice(0, limit), html`<p class="rest"><button @click=${
+    (event) => toggle(event, id)}>Show ${rows.length - limit} ${
+      isOpen ? "fewer" : "more"}</button></p>`];
 }
 
 /** Detail row, shown below an expanded row. */

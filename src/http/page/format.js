@@ -36,15 +36,20 @@ export const plural = (n, one, many) => `${count(n)} ${n === 1 ? one : many}`;
 // Creating a formatter is slow, and each redraw formats the times of every group.
 const [TIME, SECONDS, WEEKDAY, DATE] =
   [{}, { second: "2-digit" }, { weekday: "short" }, { day: "numeric", month: "short" }].map(
-    (more) => new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", ...more }));
+    (more) => new Intl.DateTimeFormat(
+      "en-GB", { hour: "2-digit", minute: "2-digit", timeZoneName: "short", ...more }));
 
-/** Formats a time of day, with seconds if near and the day if ambiguous. */
+/** Formats a time in the browser's zone, with seconds if near and the day if ambiguous. */
 export function clock(ms, now) {
   if (ms == null) return UNKNOWN;
   const away = Math.abs(now - ms);
   const form = away < HOUR ? SECONDS : away > 6 * DAY ? DATE : away > 20 * HOUR ? WEEKDAY : TIME;
   return form.format(ms);
 }
+
+/** Restores the apostrophes in a name, which the server escapes for the sake of shells. */
+export const readable = (text) =>
+  String(text ?? "").replace(/\\(\\|x27)/g, (all, code) => (code === "x27" ? "'" : all));
 
 /** Quotes a shell argument. Names are untrusted, and must not inject code into a pasted command. */
 export function quoted(name) {

@@ -11,6 +11,7 @@ const GROUPS_SHOWN = 10;
 /** If there are no more groups than this, they start expanded. */
 const GROUPS_EXPANDED = 3;
 const SEVERITIES = ["critical", "warning", "ok"];
+const UNKNOWN = { level: "info", text: "unknown" };
 
 const DATA = { empty: "no data", resyncing: "resyncing", unreported: "not reported" };
 
@@ -48,13 +49,14 @@ const replicaRow = (r) => html`<tr>
 const problem = ({ message }) => html`<div class="problem">${
   String(message ?? "").split("; ").map((clause) => html`<p>${prose(clause)}</p>`)}</div>`;
 
-const details = (g, spans, now) => html`<div class="details"><div>
+const details = (g, history, now) => html`<div class="details"><div>
     <table><thead><tr><th>Replica</th><th>State</th><th class="right">Position</th>
       <th class="right">Lag</th><th class="right wide">Offset lag</th></tr></thead>
       <tbody>${list(g.replicas).map(replicaRow)}</tbody></table>${
     g.floor ? html`<p class="sub">floor ${position(g.floor)}</p>` : nothing}${
     list(g.problems).map(problem)}${tenure(`group history ${nameArgument(g.name ?? "")}`)}
-  </div><div>${reasons(`spans ${g.name}`, spans, now)}</div></div>`;
+  </div><div>${reasons(`spans ${g.name}`, list(history?.timeline), now)}${history?.truncated
+    ? html`<p class="sub">Earlier periods are in the group's history.</p>` : nothing}</div></div>`;
 
 const totals = (counts) => [
   counts?.failovers && plural(counts.failovers, "failover", "failovers"),
@@ -68,24 +70,14 @@ function group(g, history, startsOpen, now) {
   const spans = list(history?.timeline);
   const replicas = list(g.replicas);
   const inSync = replicas.filter((r) => LEVELS[r.state] === "ok").length;
-  const label = !g.primary ? "no primary" : g.primary_fault ? "cannot serve" : "serving";
   return html`<div class="group"><div class="opens" @click=${(event) => toggle(event, id)}>
     <div class="title"><div>${expander(id, g.name, isOpen)}${settings(g)}</div>
-      <div>${state(g.level, label)}<span class="sub">${inSync} of ${
+      <div>${state(g.health.level, g.health.text ?? UNKNOWN.text)}<span class="sub">${inSync} of ${
         Math.max(g.size ?? 0, replicas.length)} in sync</span></div></div>
     <div>${spans.length ? html`${bar(spans, now)}<p class="axis small"><span>${
-      clock(spans[0].from_ms, now)}</span><span>${totals(history.counts)}</span><span>now</span>
-      </p>` : html`<bdi>${g.primary}</bdi>`}${isOpen ? nothing : lastGap(spans, now)}</div>
-  </div>${isOpen ? details(g, spans, now) : nothing}</div>`;
-}
-
-/** Returns the level of a group's most severe alert. */
-function levelOf(g, alerts) {
-  const own = alerts.filter((a) => a.subject === g.name && a.id?.startsWith("group_"));
-  const level = SEVERITIES.find((severity) => own.some((a) => a.level === severity));
-  // A rule lists only some of its alerts, so a group without one need not be healthy.
-  if (!g.primary || g.primary_fault) return "critical";
-  return level ?? (list(g.problems).length ? "warning" : "ok");
+      clock(spans[0].from_ms, now)}</span><span>${totals(history.counts)}</span><span>${
+      clock(now, now)}</span></p>` : html`<bdi>${g.primary}</bdi>`}${isOpen ? nothing : lastGap(spans, now)}</div>
+  </div>${isOpen ? details(g, history, now) : nothing}</div>`;
 }
 
 const lastKnownRow = (g) => html`<tr><td><b><bdi>${g.name}</bdi></b></td>
@@ -115,17 +107,20 @@ export function groups(status, failure) {
   }
   const search = searched(rows, answer?.groups, (g) => g.name,
     (g) => matches(g.name, ...list(g.replicas).map((r) => r.node)));
-  const rank = (g) => (g.name === ui.find ? -1 : SEVERITIES.indexOf(g.level));
-  const found = search.rows.map((g) => ({ ...g, level: levelOf(g, list(status.alerts)) }))
-    .sort((a, b) => rank(a) - rank(b));
+  const healths = { ...answer?.group_health, ...status.group_health };
+  const rank = (g) => (g.name === ui.find ? -1 : SEVERITIES.indexOf(healths[g.name]?.level));
+  const found = search.rows.toSorted((a, b) => rank(a) - rank(b))
+    .map((g) => ({ ...g, health: (!failure && healths[g.name]) || UNKNOWN }));
+  // Nobody knows what has happened since a stale status was taken.
+  const now = (failure && status.taken_ms) || status.now_ms;
   const [shown, more] = shortened("groups", found, GROUPS_SHOWN);
   const startsOpen = found.length <= GROUPS_EXPANDED;
-  const note = counts?.groups > rows.length && !ui.find
+  const note = failure ? `as of ${clock(now, status.now_ms)}`
+    : counts?.groups > rows.length && !ui.find
     ? `the ${rows.length} least healthy of ${count(counts.groups)}; search to find the others`
     : "who was primary when; short periods are widened";
   return card("groups", "Replica groups", note,
-    failure ? placeholder("Unknown.")
-    : !found.length ? placeholder(search.empty)
-    : html`${shown.map((g) => group(g, histories[g.name], startsOpen, status.now_ms))}${more}${
+    !found.length ? placeholder(search.empty)
+    : html`${shown.map((g) => group(g, histories[g.name], startsOpen, now))}${more}${
       search.note}`);
 }

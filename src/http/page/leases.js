@@ -3,9 +3,9 @@
 import { html, nothing } from "./lit-html/lit-html.js";
 import { repeat } from "./lit-html/directives/repeat.js";
 import { card, list, noMatches, searched, table } from "./card.js";
-import { change, detailRow, toggle, matches, expander, tenure, ui } from "./controls.js";
+import { detailRow, toggle, matches, expander, shortened, tenure, ui } from "./controls.js";
 import { lease, state } from "./graphics.js";
-import { count, plural, quoted, duration } from "./format.js";
+import { count, plural, quoted, duration, readable } from "./format.js";
 
 /** Returns the label of a gate's state. */
 function phase(gate) {
@@ -62,26 +62,36 @@ const sample = (rows, total, row) => html`<ol>${list(rows).map(row)}</ol>${
   total > list(rows).length
     ? html`<p class="soft">and ${count(total - list(rows).length)} more</p>` : nothing}`;
 
+const lockDelay = (lock) => html`<h3>Lock-delay</h3><p>The last holder did not release this lock,
+  and may still be working. Nobody gets it for another ${duration(lock.delay_ms)}.</p>`;
+
+function forcedRelease(lock) {
+  const isShared = lock.holder_count > 1;
+  return html`<h3>Force-release from ${isShared ? `all ${count(lock.holder_count)} holders`
+      : html`<bdi>${lock.holder}</bdi>`}</h3>
+    ${tenure(`locks release ${quoted(String(lock.key))}`)}
+    <p class="soft small">${isShared ? "Each" : "The"} holder is notified. Its later writes carry a
+      stale token.</p>`;
+}
+
 function lockDetails(lock) {
   const isShared = lock.holder_count > 1;
   return html`<div><div class="holders"><h3>${isShared ? "Holders" : "Holder"}</h3>${
       sample(lock.holders, lock.holder_count, holder)}${sub(lock.metadata)}</div>
     <h3>Wait queue</h3>${list(lock.waiters).length
       ? sample(lock.waiters, lock.waiter_count, waiter) : html`<p class="soft">No waiters.</p>`}
-  </div><div><h3>Force-release from ${isShared ? `all ${count(lock.holder_count)} holders`
-      : html`<bdi>${lock.holder ?? "its holder"}</bdi>`}</h3>
-    ${tenure(`locks release ${quoted(String(lock.key))}`)}
-    <p class="soft small">${isShared ? "Each" : "The"} holder is notified. Its later writes carry a
-      stale token.</p></div>`;
+  </div><div>${lock.delay_ms ? lockDelay(lock) : nothing}${
+    lock.holder == null ? nothing : forcedRelease(lock)}</div>`;
 }
 
 function lockRow(lock) {
   const id = `lock ${lock.key}`;
   const waiting = lock.waiter_count;
   return html`<tr class="opens" @click=${(event) => toggle(event, id)}>
-    <td>${expander(id, lock.key)}${lock.mode === "exclusive" ? nothing
+    <td>${expander(id, readable(lock.key))}${lock.mode === "exclusive" ? nothing
       : html`<span class="sub">${lock.mode}</span>`}</td>
-    <td><bdi>${lock.holder ?? "–"}</bdi>${lock.holder_count > 1
+    <td><bdi>${lock.holder ?? (lock.delay_ms ? "nobody" : "–")}</bdi>${
+      sub(lock.delay_ms && `lock-delay, ${duration(lock.delay_ms)} left`)}${lock.holder_count > 1
       ? html` <span class="soft nowrap">and ${count(lock.holder_count - 1)} more</span>` : nothing
     }<span class="sub brief">${lock.metadata}</span></td>
     <td class="mid">${lease(lock.remaining_ms, lock.ttl_ms, lock.remaining_ms > 0 ? "ok" : "info")}
@@ -97,11 +107,13 @@ function lockRow(lock) {
 export function locks({ locks: busiest, found, counts }) {
   const total = counts?.locks;
   if (!list(busiest).length && !total && !ui.find) return nothing;
-  const { rows, empty, note } = searched(busiest, found?.locks, (lock) => lock.key, (lock) =>
-    matches(lock.key, lock.holder, lock.metadata, ...list(lock.holders).map(({ name }) => name),
-      ...list(lock.waiters).map(([name]) => name)));
-  const shown = ui.allLocks || ui.find ? rows : rows.slice(0, SHOWN);
-  const rest = rows.length - shown.length;
+  const isMatch = (lock) => matches(readable(lock.key), lock.holder, lock.metadata,
+    ...list(lock.holders).map(({ name }) => name), ...list(lock.waiters).map(([name]) => name));
+  const listed = list(busiest).reduce((sum, lock) => sum + (lock.holder_count ?? 1), 0);
+  const limit = total <= listed ? "" : "Holders and waiters were searched only among the " +
+    "busiest locks. Other locks match only by the exact start of their name.";
+  const { rows, empty, note } = searched(busiest, found?.locks, (l) => l.key, isMatch, limit);
+  const [shown, more] = ui.find ? [rows, nothing] : shortened("locks", rows, SHOWN);
   return card("locks", "Locks", "longest wait queue first", html`${table({
     shown,
     empty: ui.find ? empty : "No lock has waiters.",
@@ -109,8 +121,6 @@ export function locks({ locks: busiest, found, counts }) {
       <th class="right roomy">Held for</th><th class="right">Waiting</th>
       <th class="right wide">Token</th>`,
     row: repeat(shown, (lock) => lock.key, lockRow),
-  })}${note}${total ? html`<p class="rest">${rest
-      ? html`<button @click=${() => change({ allLocks: true })}>Show ${rest} more</button> · `
-      : nothing}${plural(total, "lock is", "locks are")} held. Search by the start of a name
-    to find any of them.</p>` : nothing}`);
+  })}${more}${note}${total ? html`<p class="rest">${plural(total, "lock is", "locks are")} held.
+    Search by the start of a name to find any of them.</p>` : nothing}`);
 }

@@ -15,7 +15,7 @@ const REDRAW_MS = 250;
 /** The server counts as unreachable once a request has been pending this long. */
 const UNREACHABLE_MS = 1500;
 const TIMEOUT_MS = 5000;
-/** An older status is not live: polling was paused, or the tab was hidden. */
+/** An older status is greyed out, because it says nothing about the present. */
 const LIVE_MS = POLL_MS + UNREACHABLE_MS;
 const TOKEN = "tenure-token";
 
@@ -115,6 +115,7 @@ const each = (rows, f) => rows && list(rows).map((row) => ({ ...row, ...f(row) }
 
 const agedLocks = (rows, age) => each(rows, (l) => ({
   remaining_ms: minus(l.remaining_ms, age),
+  delay_ms: minus(l.delay_ms, age),
   held_ms: plus(l.held_ms, age),
   holders: each(l.holders, (h) => ({ held_ms: plus(h.held_ms, age) })),
   waiters: l.waiters && list(l.waiters).map((w) => [w[0], w[1], plus(w[2], age)]),
@@ -132,6 +133,7 @@ function currentAnswer(now) {
 function aged(status, age, down) {
   return {
     ...status,
+    taken_ms: status.now_ms,
     now_ms: (status.now_ms ?? Date.now() - age) + age,
     gates: each(status.gates, (g) => ({
       remaining_ms: minus(g.remaining_ms, age),
@@ -165,7 +167,7 @@ function pause() {
 }
 
 function search(event) {
-  change({ find: event.target.value.trim() });
+  change({ find: event.target.value });
   find();
 }
 
@@ -190,15 +192,16 @@ function unlock(event) {
 
 const login = () => html`<main><form class="card login" @submit=${unlock}>
   <h1>This server requires a token</h1>
-  <p>Enter the token from <code>ops_token_file</code>. It is stored until this tab is
-    closed.</p>${token.value
+  <p>Enter the token from this server's <code>ops_read_token_file</code>, which
+    <code>tenure cert</code> creates as <code>NAME.token</code>, or from its
+    <code>ops_token_file</code>. It is stored until this tab is closed.</p>${token.value
       ? html`<p class="critical" role="alert">Invalid token.</p>` : nothing}
   <label>Token <input name="token" type="password" autocomplete="off" required autofocus></label>
   <button class="tool">Show status</button></form></main>`;
 
 /** Renders a status. `failure` replaces the summary while the status is stale. */
 const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
-  ${summary(failure ?? s.health, s)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
+  ${failure ? summary(failure) : summary(s.health, s)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
   ${groups(s, failure)}${shards(s)}${gates(s)}${locks(s)}${schedules(s)}
   <div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   <footer><span>Tenure ${s.version}</span>${token.value ? nothing
@@ -220,15 +223,17 @@ function title(status, health, down) {
 }
 
 function draw() {
+  // A pause stops the requests and the countdowns, but the status still grows old.
   const now = ui.pausedAt ?? performance.now();
-  const age = server.receivedAt === null ? null : Math.max(0, now - server.receivedAt);
+  const age = server.receivedAt === null ? null : performance.now() - server.receivedAt;
   const isLate = server.sentAt !== null && now - server.sentAt > UNREACHABLE_MS;
   const down = isLate || Boolean(server.error && age === null);
   const isOld = age > LIVE_MS;
   const failure = down ? outage(age) : !isOld ? null
     : { level: "info", headline: "Health unknown.", text: `The status is ${duration(age)} old.` };
+  const elapsed = Math.max(0, now - server.receivedAt);
   const status = server.status
-    && { ...aged(server.status, age, failure !== null), found: currentAnswer(now) };
+    && { ...aged(server.status, elapsed, failure !== null), found: currentAnswer(now) };
   ui.tenure = status?.command;
   const first = failure ?? { level: "info", headline: "Loading status.", text: "" };
   document.title = title(status, server.locked ? null : (failure ?? status?.health), down);
@@ -257,4 +262,4 @@ onChange(draw);
 draw();
 poll();
 setInterval(poll, POLL_MS);
-setInterval(() => ui.pausedAt === null && !document.hidden && draw(), REDRAW_MS);
+setInterval(() => !document.hidden && draw(), REDRAW_MS);

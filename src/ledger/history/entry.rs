@@ -154,6 +154,13 @@ pub struct HistoryEvent {
     /// The last position that each of the group's replicas had reported.
     #[n(7)]
     pub positions: BTreeMap<String, ReplicaPosition>,
+    /// If a primary has lost its lease by falling silent, the real time since its last renewal.
+    /// `None` if the ledger clock has paused meanwhile, so that this time is unknown.
+    #[cbor(n(8), decode_with = "tagged::optional")]
+    pub since_renewal: Option<Duration>,
+    /// If that has just changed, whether too few replicas are in sync to acknowledge writes.
+    #[n(9)]
+    pub lacks_replicas: Option<bool>,
 }
 
 impl HistoryEvent {
@@ -168,6 +175,8 @@ impl HistoryEvent {
             note: None,
             source: None,
             positions: BTreeMap::new(),
+            since_renewal: None,
+            lacks_replicas: None,
         }
     }
 

@@ -42,6 +42,7 @@ impl GroupTopic {
             // These commands do not require `admin`, so they must not evict those that do.
             HistoryKind::Command if starts_with("locks ") => GroupTopic::Changes,
             HistoryKind::Failover { max_loss_ms: None | Some(1..) } => GroupTopic::Losses,
+            HistoryKind::GroupChanged if event.lacks_replicas.is_some() => GroupTopic::Role,
             HistoryKind::Failover { .. }
             | HistoryKind::HandedOver { .. }
             | HistoryKind::FirstPrimary

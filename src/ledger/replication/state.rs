@@ -58,6 +58,8 @@ pub struct ReplicationState {
     pub(super) changes: VecDeque<(u64, RowKey)>,
     /// `changes` contains every change after this revision.
     pub(super) compacted_rev: u64,
+    /// The end of the last period in which the ledger clock may have missed real time.
+    pub(super) clock_paused_at: Option<LedgerTime>,
 }
 
 /// One snapshot part of [`ReplicationState`].
@@ -78,6 +80,9 @@ pub enum ReplicationImage {
     /// The pass over the table that is in progress.
     #[n(4)]
     Sweep(#[n(0)] Sweep),
+    /// The end of the ledger clock's last pause.
+    #[n(5)]
+    ClockPause(#[n(0)] LedgerTime),
 }
 
 /// The effects of an operation on other parts of the ledger.
@@ -897,6 +902,9 @@ impl Component for ReplicationState {
             out(ReplicationImage::Progress(part))
         })?;
         self.backlog.write_snapshot(out)?;
+        self.clock_paused_at
+            .into_iter()
+            .try_for_each(|at| out(ReplicationImage::ClockPause(at)))?;
         let mut after = None;
         loop {
             let page = self.page(after.as_ref(), LedgerTime::default());
@@ -919,6 +927,7 @@ impl Component for ReplicationState {
             ReplicationImage::Tasks(tasks) => self.backlog.tasks.extend(tasks),
             ReplicationImage::Unsettled(groups) => self.backlog.unsettled.extend(groups),
             ReplicationImage::Sweep(sweep) => self.backlog.sweep = Some(sweep),
+            ReplicationImage::ClockPause(at) => self.clock_paused_at = Some(at),
         }
         // Snapshots omit the change log, so lagging readers must read the whole table.
         self.compacted_rev = self.table.rev;

@@ -76,7 +76,7 @@ kinds! {
     Item: Job IssuedLease Campaign HandoverRecord Schedule ScheduleDefinition Run Budget
         CatalogObject CatalogKind CatalogHost ScheduleTargets Worker WorkerSpec Checkpoints
         ScheduleRecords;
-    ReplicationImage: Rows Progress Tasks Unsettled Sweep;
+    ReplicationImage: Rows Progress Tasks Unsettled Sweep ClockPause;
     TableRow: Settings Node Group Migration Finished Shards NodeDeleted GroupDeleted
         MigrationDeleted Revision;
     GroupPhase: Electing Elected Serving;
@@ -240,7 +240,9 @@ impl Kinds {
             }
             ReplicationImage::Tasks(tasks) => tasks.iter().for_each(|(_, task)| self.add(task)),
             ReplicationImage::Sweep(sweep) => self.add(sweep),
-            ReplicationImage::Progress(_) | ReplicationImage::Unsettled(_) => {}
+            ReplicationImage::Progress(_)
+            | ReplicationImage::Unsettled(_)
+            | ReplicationImage::ClockPause(_) => {}
         }
     }
 }

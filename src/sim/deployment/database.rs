@@ -262,6 +262,7 @@ impl Server {
         name: &str,
         permit: GroupPermit,
     ) -> Option<Verdict> {
+        let admitted_ms = deployment.cluster_time_ms();
         let permit = self.reach_storage(deployment, permit)?;
         let written_at = Instant::now();
         let record = lock(&self.database.log).append(permit.epoch());
@@ -269,6 +270,7 @@ impl Server {
         if verdict == Verdict::Held {
             deployment.trace.record(format_args!("{name} wrote {record}"));
             deployment.counts.record("group write");
+            lock(&deployment.write_times).record(admitted_ms);
             let log = lock(&self.database.log).clone();
             lock(&deployment.writes).acknowledge(deployment, record, written_at, &log);
         } else {

@@ -25,6 +25,7 @@ mod registers;
 mod rollback;
 mod status;
 mod tests;
+mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -39,6 +40,7 @@ use self::loss::AcknowledgedWrites;
 use self::machine::{Machine, Process};
 use self::registers::RegisterHistory;
 use self::rollback::HighestToken;
+use self::timeline::WriteTimes;
 use super::counts::Counts;
 use super::trace::Trace;
 use super::{RunResult, seeding};
@@ -89,6 +91,10 @@ struct Deployment {
     counts: Counts,
     trace: Trace,
     writes: Mutex<AcknowledgedWrites>,
+    /// When each acknowledged write was admitted.
+    write_times: Mutex<WriteTimes>,
+    /// When a gate was seen to be open.
+    open_times: Mutex<WriteTimes>,
     registers: Mutex<RegisterHistory>,
     highest_token: HighestToken,
     /// The tick and the time of each call of the job's handler.
@@ -184,6 +190,8 @@ impl Deployment {
             counts: Counts::default(),
             trace: Trace::new(),
             writes: Mutex::default(),
+            write_times: Mutex::default(),
+            open_times: Mutex::default(),
             registers: Mutex::default(),
             highest_token: HighestToken::default(),
             job_starts: Arc::default(),
@@ -320,6 +328,7 @@ impl Deployment {
         self.assert_live(&mut core).await;
         sleep(10 * SECOND).await;
         self.assert_live(&mut core).await;
+        self.check_timeline();
         core
     }
 
@@ -356,6 +365,9 @@ impl Deployment {
             assert!(!diagnostics::has_panicked(), "a process has panicked");
             let primaries = self.primaries();
             assert!(primaries.len() <= 1, "the gates of {primaries:?} are open");
+            if !primaries.is_empty() {
+                lock(&self.open_times).record(self.cluster_time_ms());
+            }
             self.compare_decisions();
             let mut held = BTreeSet::new();
             for process in self.processes() {

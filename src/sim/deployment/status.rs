@@ -9,24 +9,30 @@ use super::{Deployment, GROUP, SECOND};
 use crate::base::Result;
 use crate::base::sync::lock;
 use crate::node::Node;
+use crate::replication::{GroupService, GroupStatus};
 
 /// `failure_timeout` or the session TTL, and the time to record what they have shown.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 
 impl Deployment {
-    /// Reads the status as an operator does, for ever. It must explain why no write succeeds.
+    /// Reads the status as an operator does, for ever. It must not call a group serving, or free of
+    /// problems, while no write succeeds.
     pub fn check_status(&self, node: &Node) -> Result<()> {
         let mut explained_at = Instant::now();
         let mut epoch = None;
         loop {
             self.think(2 * SECOND);
             let asked_at = Instant::now();
-            let status = node.groups().status(GROUP).ok().filter(|s| s.problems.is_empty());
+            let status = node.groups().status(GROUP).ok();
+            let is_serving = |s: &GroupStatus| s.service() == GroupService::Serving;
+            let status = status.filter(|s| is_serving(s) || s.problems.is_empty());
             let Some(status) = status else {
                 explained_at = Instant::now();
                 continue;
             };
-            *lock(&self.no_problem_at) = Some(asked_at);
+            if status.problems.is_empty() {
+                *lock(&self.no_problem_at) = Some(asked_at);
+            }
             // Each primary gets the whole detection time, as does each new fault.
             if std::mem::replace(&mut epoch, status.epoch) != status.epoch {
                 explained_at = Instant::now();
@@ -35,7 +41,7 @@ impl Deployment {
             let since = written_at.max(explained_at).max(self.conditions_changed_at());
             assert!(
                 asked_at - since < DETECTION_TIME,
-                "no write for {:?}, but no problem: {status:?}",
+                "no write for {:?}, but the group seems well: {status:?}",
                 asked_at - written_at
             );
         }

@@ -37,6 +37,18 @@ fn failure_names_its_node_until_that_succeeds_or_is_forgotten() {
 }
 
 #[test]
+fn failure_outlasts_the_only_worker() {
+    let mut fleet = Fleet::new(&["a"]);
+    fleet.set("a", Condition::Hanging);
+    fleet.define("backup", MINUTE, json!({}));
+    fleet.run(70 * SECOND);
+    fleet.crash("a");
+    fleet.run(5 * MINUTE);
+    let health = fleet.admin.health().unwrap().to_string();
+    assert!(health.contains("the last run") && health.contains("no worker"), "{health}");
+}
+
+#[test]
 fn job_that_cannot_start_is_reported_after_a_minute_with_its_cause() {
     let causes = [
         (json!({}), Condition::Unfit, "disk 12% free"),

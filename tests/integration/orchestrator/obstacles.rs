@@ -83,7 +83,8 @@ fn node_that_stays_down_keeps_one_record_until_it_is_forgotten() {
 fn manual_run_says_what_it_waits_for() {
     let night = json!({"windows": [{"from_min": 60, "to_min": 120}]});
     for (fields, target, cause) in [
-        (night, "", "no window is open until "),
+        (night.clone(), "", "no window is open until "),
+        (night, "", "only a forced run (--force) starts outside the windows"),
         (
             json!({"scope": "each_node"}),
             "z",

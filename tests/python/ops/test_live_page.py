@@ -38,7 +38,7 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         grant = wait_until(lambda: host.try_acquire(HOSTILE, ttl=600))
         assert grant.held
         browser.get(f"http://{address}/")
-        browser.wait("#locks", HOSTILE.replace("'", r"\x27"))
+        browser.wait("#locks", HOSTILE)
         browser.wait("#shards h3", "Shard 0-7 migrating from g1 to g2")
         browser.wait("#shards [aria-current=step]", "Copy")
         assert browser.execute_script("return document.images.length") == 0
@@ -49,7 +49,7 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         browser.wait("h1", "Degraded.")
         cluster.kill(leader)
         browser.wait("h1", "No quorum. Gates without failsafe will close.")
-        browser.wait("#members", "1 of 3 reachable")
+        browser.wait(".summary", "1 of 3 members reachable")
         assert browser.text("#locks") == browser.text("#schedules") == ""
         assert browser.errors() == []
         # Without a quorum, the clients would use up their close timeouts.
@@ -85,6 +85,31 @@ def test_database_that_is_a_client_of_the_cluster(tmp_path: Path) -> None:
         run(browser.text("#locks .more code"))
         wait_until(lambda: not grant.held, "the lock is released")
         assert browser.errors() == []
+
+
+def test_names_are_readable_and_commands_work_with_a_secret(tmp_path: Path) -> None:
+    address, names = free_address(), ["O'Brien", "हिन्दी", "ที่นี่"]
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text("0123456789abcdef")
+    settings = {"secret_file": str(secret), "request_timeout": LIMIT}
+    with (
+        Cluster(
+            tmp_path / "ledger", 1, ops_listen=address, ops_read_token_file=str(secret), **settings
+        ) as cluster,
+        tenure.connect(cluster.addresses, session_ttl=4 * LIMIT, **settings) as client,
+        open_browser(tmp_path / "profile") as browser,
+    ):
+        grants = [client.acquire(name, ttl=4 * LIMIT) for name in names]
+        browser.get(f"http://{address}/")
+        browser.wait("h1", "This server requires a token")
+        browser.find_element("name", "token").send_keys(secret.read_text() + "\n")
+        for name in names:
+            browser.wait("#locks", name)
+        browser.search(names[0])
+        browser.click("#locks .expander")
+        run(browser.text("#locks .more code"))
+        wait_until(lambda: not grants[0].held, "the lock is released")
 
 
 def test_blocked_group_is_resolved_from_the_page(tmp_path: Path) -> None:

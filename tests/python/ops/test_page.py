@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -30,6 +29,7 @@ for (const row of document.querySelectorAll("tr:first-child .expander")) row.cli
 PRESS_PAUSE = "document.querySelector('header .tool').click();"
 CHANGE_VISIBILITY = "document.dispatchEvent(new Event('visibilitychange'));"
 STATE = "return ['h1', 'header .state'].map((s) => document.querySelector(s).innerText.trim())"
+FILTER_OF_GROUPS = "return getComputedStyle(document.querySelector('#groups')).filter"
 WIDTH = "return document.documentElement.scrollWidth"
 WITHOUT_EACH_FIELD = r"""
 const [scenarios, done] = arguments;
@@ -111,6 +111,14 @@ def make_unreachable(browser: Browser, server: StatusServer) -> None:
     browser.wait("h1", UNREACHABLE)
 
 
+def assert_nothing_looks_healthy(browser: Browser) -> None:
+    assert "open" not in browser.text("#gates tbody")
+    assert "healthy" not in browser.text("#members")
+    assert "serving" not in browser.text("#groups .title")
+    assert browser.text(".counters") == ""
+    assert browser.execute_script(FILTER_OF_GROUPS) == "grayscale(1)"
+
+
 def violations(browser: Browser, options: dict[str, Any]) -> list[tuple[str, str]]:
     """Returns each accessibility rule that the page violates, with the first offending element."""
     options = {"resultTypes": ["violations"], **options}
@@ -163,7 +171,7 @@ def test_unreachable_server_is_reported(browser: Browser, server: StatusServer) 
     make_unreachable(browser, server)
     browser.wait("title", f"■ orders: {UNREACHABLE}")
     browser.wait("#gates", "may have expired")
-    assert "open" not in browser.text("#gates tbody")
+    assert_nothing_looks_healthy(browser)
     server.unreachable = False
     browser.wait("title", "● orders: Healthy.")
 
@@ -178,12 +186,13 @@ def test_pause_keeps_an_outage_on_screen(browser: Browser, server: StatusServer)
 
 def test_old_status_is_not_live(browser: Browser, server: StatusServer) -> None:
     show(browser, server, "healthy")
-    assert browser.execute_script(PRESS_PAUSE + STATE) == ["Healthy.", "paused"]
+    assert browser.execute_script(PRESS_PAUSE + STATE)[1] == "paused"
     assert "as of" in browser.title
-    server.unreachable = True
-    time.sleep(3)
-    assert browser.execute_script(PRESS_PAUSE + STATE)[0] in ("Health unknown.", UNREACHABLE)
-    server.unreachable = False
+    browser.wait("h1", "Health unknown.")
+    browser.wait(".summary", "s old")
+    assert_nothing_looks_healthy(browser)
+    assert "the lease of kv-2 expired" in browser.text("#groups"), "a pause is for reading"
+    browser.execute_script(PRESS_PAUSE)
     browser.wait("h1", "Healthy.")
 
 
@@ -223,11 +232,79 @@ def test_timeline_shows_a_short_gap_and_its_reason(
     assert (first["text"], last["text"]) == ("kv-2", "kv-1")
     assert first["x"] < gap["x"] < last["x"]
     assert first["width"] > last["width"] > gap["width"] >= 3
-    for text in ("no primary for 2.0 s", "the lease of kv-2 expired", "at most 7 s", "1 failover"):
+    for text in ("for at most 2.0 s", "the lease of kv-2 expired", "at most 7 s", "1 failover"):
         assert text in browser.text("#groups")
     browser.find_element("css selector", "#groups .expander").click()
     assert browser.text("#groups .details") == ""
-    assert "no primary for 2.0 s: the lease of kv-2 expired" in browser.text("#groups")
+    assert "no primary for at most 2.0 s: the lease of kv-2 expired" in browser.text("#groups")
+
+
+@pytest.mark.parametrize(
+    ("bound", "text"), [("at_least", "for at least 2.0 s"), ("unknown", "for an unknown time")]
+)
+def test_gap_says_what_is_known_of_its_length(browser, server, bound, text):
+    server.statuses["healthy"]["group_histories"]["carts"]["timeline"][1]["bound"] = bound
+    show(browser, server, "healthy")
+    assert f"no primary {text}" in browser.text("#groups .events")
+
+
+def test_group_that_acknowledges_no_write_is_red(browser, server):
+    status = server.statuses["healthy"]
+    status["group_health"]["carts"] = {"level": "critical", "text": "cannot acknowledge writes"}
+    status["group_histories"]["carts"]["timeline"][2]["serving"] = False
+    show(browser, server, "healthy")
+    assert browser.text("#groups .title .critical") == "cannot acknowledge writes"
+    assert browser.text("#groups foreignObject:last-of-type .gap") == "kv-1"
+    assert "not serving" in browser.text("#groups .events li:first-child")
+
+
+def test_lists_say_where_they_are_cut(browser, server):
+    server.statuses["healthy"]["group_histories"]["carts"]["truncated"] = True
+    server.statuses["healthy"]["events"] *= 30
+    show(browser, server, "healthy")
+    assert "Earlier periods are in the group's history" in browser.text("#groups")
+    assert "only the latest" in browser.text("#events h2")
+    for text in server.statuses["healthy"]["locks"][0]["holder"], "ORDERS/4999":
+        browser.search(text)
+        browser.wait("#locks", "only among the busiest locks")
+
+
+def test_search_keeps_spaces(browser, server):
+    server.search_only_locks = [{"key": " monthly report", "holder": "zoo"}]
+    show(browser, server, "healthy")
+    field = browser.find_element("css selector", ".find")
+    field.send_keys(" monthly t\ue003report")
+    browser.wait("#locks tbody", "zoo")
+    assert field.get_property("value") == " monthly report"
+
+
+def test_lock_delay_is_explained(browser, server):
+    lock = {"key": "k", "holder": None, "delay_ms": 3_600_000, "waiters": [["b", "", 5]]}
+    server.statuses["healthy"]["locks"] = [lock]
+    show(browser, server, "healthy")
+    assert "lock-delay, 60 min left" in browser.text("#locks tbody")
+    browser.click("#locks .expander")
+    assert "Nobody gets it for another 60 min" in browser.text("#locks .more")
+    assert "release" not in browser.text("#locks .more code")
+
+
+def test_times_have_a_zone(browser, server):
+    browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "Europe/Berlin"})
+    try:
+        show(browser, server, "healthy")
+        assert browser.text("#events time").endswith("CET")
+    finally:
+        browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": ""})
+
+
+def test_showing_more_keeps_the_focus(browser, server):
+    status = server.statuses["healthy"]
+    status["locks"] = [{"key": f"k{number}", "holder": "a"} for number in range(20)]
+    status["events"] = status["events"] * 20
+    show(browser, server, "healthy")
+    for section in "#locks", "#events":
+        browser.find_element("css selector", f"{section} .rest button").send_keys("\n")
+        assert browser.switch_to.active_element.text.endswith("fewer")
 
 
 @pytest.mark.parametrize("width", [1280, 800, 390])
@@ -236,7 +313,8 @@ def test_hundred_groups_with_long_names(browser: Browser, server: StatusServer, 
     status = json.loads(text.replace("kv-", "W" * 63))
     names = [f"{number:W>64}" for number in range(100)]
     status["groups"] = [{**status["groups"][0], "name": name} for name in names]
-    status["groups"][77]["primary"] = None
+    status["group_health"] = dict.fromkeys(names, status["group_health"]["carts"])
+    status["group_health"][names[77]] = {"level": "critical", "text": "no primary"}
     status["group_histories"] = dict.fromkeys(names, status["group_histories"]["carts"])
     server.statuses["healthy"] = status
     browser.set_display(width=width)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
@@ -102,8 +101,7 @@ def waiters(node: tenure.Node, keys: list[str], each: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("failsafe", [False, True])
-def test_gap_includes_the_loss_of_quorum(browser: Browser, tmp_path: Path, failsafe: bool) -> None:
-    outage_s = 8
+def test_gap_in_an_outage_has_no_length(browser: Browser, tmp_path: Path, failsafe: bool) -> None:
     with ModelGroup(tmp_path, members=3, failsafe=failsafe) as group:
         group.form("async")
         # A leader that survived would measure the outage itself.
@@ -112,7 +110,6 @@ def test_gap_includes_the_loss_of_quorum(browser: Browser, tmp_path: Path, fails
         for member in victims:
             group.cluster.kill(member)
         group.kill("a")
-        time.sleep(outage_s)
         for member in victims:
             group.cluster.restart(member, wait=False)
         group.wait_for_writes(on="bc")
@@ -121,9 +118,8 @@ def test_gap_includes_the_loss_of_quorum(browser: Browser, tmp_path: Path, fails
             browser.get(f"http://{address}/")
             browser.wait("#groups .axis", "1 failover")
             spans = wait_until(lambda: browser.text("#groups .events"))
-            gaps = re.findall(r"no primary for ([\d.]+) (m?s)", spans)
-            assert max(float(n) / {"s": 1, "ms": 1000}[unit] for n, unit in gaps) >= outage_s
-            assert "the cluster had no quorum" in spans
+            for text in "no primary for an unknown time", "a for at most", "lost its quorum":
+                assert text in spans
 
 
 def test_next_run_is_that_of_the_command(
@@ -143,6 +139,25 @@ def test_next_run_is_that_of_the_command(
         ticks = [timedelta(days=x) for x in browser.execute_script(TICK_POSITIONS)]
         assert timedelta(hours=4) < min(ticks) < max(ticks) < timedelta(hours=15)
         assert max(ticks) - min(ticks) > timedelta(hours=8)
+
+
+def test_ticks_outside_the_window_are_not_drawn(browser, cluster, node):
+    hour = datetime.now(timezone.utc).hour
+    window = tuple(f"{(hour + offset) % 24:02}:00" for offset in (6, 10))
+    with node.orchestrator() as orchestrator:
+        orchestrator.schedule("night", "work", scope="singleton", every=3600, windows=[window])
+        visit(browser, cluster)
+        browser.wait("#schedules tbody", "night")
+        assert re.match(r"in [456] h", browser.text("#schedules td:last-child"))
+        assert len(browser.execute_script(TICK_POSITIONS)) == 4
+
+
+def test_lock_in_its_delay_is_explained(browser, cluster, node):
+    holder = node.session("holder", ttl=LONG_TTL)
+    GRANTS.append(holder.acquire("k", ttl=0.5, renew="manual", lock_delay=60))
+    with waiters(node, ["k"], 1):
+        visit(browser, cluster)
+        browser.wait("#locks tbody", "lock-delay")
 
 
 def test_failure_has_its_time_and_place_after_its_event_is_gone(
@@ -195,7 +210,7 @@ def test_search_takes_names_literally_or_as_printed(
                 browser.search("nothing")
                 browser.wait("#locks", "No matches")
                 browser.search(text)
-                browser.wait("#locks tbody", key)
+                browser.wait("#locks tbody", key.replace(r"\x27", "'"))
 
 
 def test_exact_match_is_first_and_a_cut_list_says_so(

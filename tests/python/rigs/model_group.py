@@ -324,7 +324,7 @@ class ModelGroup:
             status = self.status()
             states = {row["node"]: row["state"] for row in status["replicas"] if row["in_sync"]}
             return (
-                status["state"] == "serving"
+                status["primary"] is not None
                 and states.keys() == set(names)
                 and set(states.values()) <= {"primary", "in_sync"}
             )

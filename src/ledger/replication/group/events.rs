@@ -12,7 +12,7 @@ use super::waits::WaitTimes;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::format_duration;
 use crate::base::time::{micros, millis};
-use crate::base::{CollectTree, LedgerTime, Token};
+use crate::base::{CollectTree, FeatureLevel, LedgerTime, SessionId, Token};
 use crate::ledger::history::{HistoryEvent, HistoryKind};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
@@ -24,6 +24,8 @@ use crate::ledger::replication::{
 
 /// Number of failovers whose times a group remembers.
 const RECENT_FAILOVERS: usize = 3;
+/// The level from which events tell when a primary was last alive, and when it lacked replicas.
+const DETAILED_EVENTS: FeatureLevel = FeatureLevel(4);
 
 /// A period in which a primary had no lease, and kept its epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -82,12 +84,16 @@ pub struct EventSummary {
     lapse: Option<u32>,
     #[n(7)]
     pub(crate) waits: WaitTimes,
+    /// The last renewal of a primary whose registration has ended, until its lease ends too.
+    #[cbor(n(8), decode_with = "tagged::optional")]
+    last_renewal: Option<LedgerTime>,
 }
 
 impl EventSummary {
     /// Returns what is still true after a forced recovery.
     pub(in crate::ledger) fn after_recovery(&self) -> EventSummary {
-        EventSummary { departure: None, blocker: None, waits: WaitTimes::default(), ..self.clone() }
+        let waits = WaitTimes::default();
+        EventSummary { departure: None, blocker: None, waits, last_renewal: None, ..self.clone() }
     }
 
     fn add(&mut self, kind: HistoryKind, now: LedgerTime) {
@@ -114,6 +120,14 @@ impl EventSummary {
 }
 
 impl ReplicationState {
+    /// Records that the ledger clock may have missed some real time just before `now`.
+    #[cold]
+    pub(in crate::ledger) fn record_clock_pause(&mut self, now: LedgerTime) {
+        if self.table.rev != 0 && self.table.settings.level >= DETAILED_EVENTS {
+            self.clock_paused_at = Some(now);
+        }
+    }
+
     /// If an event concerns a group, adds the group's last primary, epoch and positions.
     pub(in crate::ledger) fn add_group_state(&self, event: &mut HistoryEvent) {
         let Some(group) = event.group().and_then(|name| self.table.group(name)) else { return };
@@ -127,6 +141,17 @@ impl ReplicationState {
 }
 
 impl GroupRow {
+    /// Returns whether a primary could acknowledge no write, because too few replicas are running
+    /// and in sync.
+    fn lacks_replicas(&self) -> bool {
+        let confirming = self.others().filter(|r| r.in_sync && r.session.is_some()).count();
+        self.last_promotion.is_some() && confirming + 1 < self.settings.min_in_sync as usize
+    }
+
+    fn primary_session(&self) -> Option<SessionId> {
+        self.replica(self.last_primary()?)?.session
+    }
+
     /// Returns an event about this group.
     pub(in crate::ledger) fn event(&self, kind: HistoryKind, note: Option<String>) -> HistoryEvent {
         HistoryEvent { note, ..HistoryEvent::new(kind, group_lock_key(&self.name)) }
@@ -189,8 +214,15 @@ impl TableChange<'_> {
                 "if the next primary cannot serve either, its failover waits {delay}"
             ));
         }
+        let lacks_replicas = Some(new.lacks_replicas())
+            .filter(|lacks| *lacks != old.lacks_replicas() && self.level() >= DETAILED_EVENTS);
+        changes.extend(lacks_replicas.map(|lacks| {
+            let number = if lacks { "too few" } else { "enough" };
+            format!("{number} replicas are in sync to acknowledge writes")
+        }));
         if !changes.is_empty() {
-            self.record_note(new, HistoryKind::GroupChanged, changes.join("; "));
+            let event = new.event(HistoryKind::GroupChanged, Some(changes.join("; ")));
+            self.record(new, HistoryEvent { lacks_replicas, ..event });
         }
     }
 
@@ -209,13 +241,28 @@ impl TableChange<'_> {
         {
             self.progress(new.id).events.departure = Some(self.why_lease_ended(new, promotion));
         }
+        if let Some(session) = old.primary_session()
+            && old.lease.is_some()
+            && new.primary_session() != Some(session)
+            && self.level() >= DETAILED_EVENTS
+        {
+            let renewal = self.renewed_at(session);
+            let last_renewal = &mut self.progress(new.id).events.last_renewal;
+            *last_renewal = last_renewal.or(renewal);
+        }
         if let Some(promotion) = new.serving() {
             if old.lease.is_some() && new.lease.is_none() {
-                let reason = self.why_lease_ended(new, promotion);
+                let mut reason = self.why_lease_ended(new, promotion);
+                let ttl = promotion.lease_ttl;
+                if self.replication.clock_paused_at.is_some_and(|at| self.now - at <= 2 * ttl) {
+                    reason += ", just after the cluster had changed its leader or lost its quorum";
+                }
                 self.progress(new.id).events.departure = Some(reason.clone());
                 let is_armed = new.is_served_on_promises();
                 let silence = self.silence(new).filter(|silence| *silence >= promotion.lease_ttl);
-                self.record_note(new, HistoryKind::LeaseLost { is_armed, silence }, reason);
+                let event = new.event(HistoryKind::LeaseLost { is_armed, silence }, Some(reason));
+                let since_renewal = self.take_time_since_renewal(new, promotion, silence);
+                self.record(new, HistoryEvent { since_renewal, ..event });
             } else if old.lease.is_none() && new.lease.is_some() {
                 self.progress(new.id).events.departure = None;
                 self.record(new, new.event(HistoryKind::LeaseResumed, None));
@@ -249,8 +296,24 @@ impl TableChange<'_> {
 
     /// Returns the time since the last primary has renewed its session, unless that has ended.
     fn silence(&self, group: &GroupRow) -> Option<Duration> {
-        let session = group.replica(group.last_primary()?)?.session?;
-        Some(self.now - self.renewed_at(session)?)
+        Some(self.now - self.renewed_at(group.primary_session()?)?)
+    }
+
+    /// Returns [`HistoryEvent::since_renewal`] for a lease that has just ended. `silence` is set if
+    /// it has expired.
+    fn take_time_since_renewal(
+        &mut self,
+        group: &GroupRow,
+        promotion: &Promotion,
+        silence: Option<Duration>,
+    ) -> Option<Duration> {
+        let (now, paused_at) = (self.now, self.replication.clock_paused_at);
+        let last_renewal = self.progress(group.id).events.last_renewal.take();
+        let time = last_renewal.map(|at| now - at).or(silence)?;
+        // A renewal that was delayed by the pause does not show that the lease was still valid.
+        let is_real_time = paused_at.is_none_or(|at| now - at >= time + promotion.lease_ttl);
+        let was_serving = group.primary_fault.is_none() && group.successor.is_none();
+        (is_real_time && was_serving && self.level() >= DETAILED_EVENTS).then_some(time)
     }
 
     fn why_lease_ended(&self, group: &GroupRow, promotion: &Promotion) -> String {
@@ -307,6 +370,7 @@ impl TableChange<'_> {
         let now = self.now;
         let progress = self.progress(group.id);
         progress.events.lapse = None;
+        progress.events.last_renewal = None;
         let longest_wait = std::mem::take(&mut progress.events.waits).longest(now);
         let former_position = progress.primary_position.take();
         let departure = progress.events.departure.take();

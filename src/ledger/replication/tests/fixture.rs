@@ -136,6 +136,12 @@ impl TableFixture {
         }
     }
 
+    /// Lets more time pass between two entries than the ledger clock counts.
+    pub(super) fn pause_leader(&mut self) {
+        self.ticks_ms += 60_000;
+        self.apply(SessionId(0), Op::Tick);
+    }
+
     /// Returns a copy of the fixture whose ledger was restored from a snapshot.
     pub(super) fn restored(&self) -> TableFixture {
         let mut restore = Restore::new();

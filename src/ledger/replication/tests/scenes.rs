@@ -41,6 +41,14 @@ pub(in crate::ledger) fn forbidden_primaries() {
     c.finish_backlog();
 }
 
+/// A primary restarts after a pause of the ledger clock.
+pub(in crate::ledger) fn paused_clock() {
+    let mut c = TableFixture::new(3);
+    c.group(1, &["n1", "n2", "n3"]);
+    c.pause_leader();
+    c.restart("n1");
+}
+
 /// The commands and steps that the simulators rarely send. A rejection is a decision too.
 pub(in crate::ledger) fn group_commands() {
     let mut c = TableFixture::new(6);

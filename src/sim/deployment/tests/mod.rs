@@ -13,6 +13,7 @@ mod missing_acl;
 mod outages;
 mod releases;
 mod status;
+mod timeline;
 mod tokens;
 mod upgrades;
 mod verdicts;

@@ -36,9 +36,10 @@ pub enum Action {
     /// and OFFSET_LAG is its distance from the primary, in the database's own unit. Both come from
     /// reports that can be about a second old. Exit status 1: a listed group has no primary.
     ///
-    /// With --json, a group's state is serving, suspended (the primary has lost its lease, and may
-    /// resume), electing, promoting, blocked, or frozen (until `tenure group confirm`). Each of its
-    /// problems has a stable code, a message, and the command that resolves it, if there is one.
+    /// With --json, a group's state is serving, failing (the primary cannot serve or cannot
+    /// acknowledge writes), suspended (the primary has lost its lease, and may resume), electing,
+    /// promoting, blocked, or frozen (until `tenure group confirm`). Each of its problems has a
+    /// stable code, a message, and the command that resolves it, if there is one.
     Status {
         /// Group name [default: all groups]
         group: Option<Id>,

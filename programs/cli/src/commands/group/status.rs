@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tenure::base::suggestions;
 use tenure::replication::{
-    DEFAULT_PRIORITY, ExitDetection, FailsafeState, GroupStatus, ReplicaData, ReplicaStatus,
-    ReplicationMode,
+    DEFAULT_PRIORITY, ExitDetection, FailsafeState, GroupService, GroupStatus, ReplicaData,
+    ReplicaStatus, ReplicationMode,
 };
 use tenure::status::format_duration;
 
@@ -113,8 +113,9 @@ pub fn summary(group: &GroupStatus) -> String {
         Some((primary, epoch)) => format!("primary {}, epoch {epoch}", Name::new(primary)),
         None => format!("no primary, {}", group.state.as_str()),
     });
-    if group.primary_fault.is_some() {
-        parts.push("cannot serve".to_owned());
+    if let service @ (GroupService::CannotServe | GroupService::CannotAcknowledge) = group.service()
+    {
+        parts.push(service.as_str().to_owned());
     }
     if group.paused {
         parts.push("paused".to_owned());
