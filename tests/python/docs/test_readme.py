@@ -22,7 +22,7 @@ REDIS_SOURCES = [
     "primary's machine is lost",
     "power failure of everything, AOF",
 ]
-LOCK_SOURCES = ["1 on 1, blocking", "64 on 64, blocking", "leader killed", "leader frozen"]
+LOCK_SOURCES = ["1 on 1", "64 on 64", "leader killed", "leader frozen"]
 
 
 def build_and_run(prefix, directory, text):
@@ -88,7 +88,7 @@ def test_tables_have_the_figures_of_the_performance_page():
     page, readme = tables("docs/reference/performance.md"), tables("README.md")
     expected = [page["fault"][row][::-1] for row in REDIS_SOURCES]
     assert list(readme["Downtime of Redis"].values()) == expected
-    locks = page["lock pairs per second"] | page["time to the next grant, ms"]
+    locks = page["lock pairs per second, with delays"] | page["time to the next grant, ms"]
     expected = [locks[row][:3] for row in LOCK_SOURCES]
     assert list(readme["Locks on three servers"].values()) == expected
     (write,) = page["measurement"]["guarded write"]
