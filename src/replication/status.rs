@@ -295,6 +295,9 @@ pub struct ReplicaStatus {
     pub state: ReplicaState,
     /// True if the node has a session.
     pub alive: bool,
+    /// True if the primary relies on the replica's promises. It is not part of the JSON.
+    #[serde(skip)]
+    pub promising: bool,
     /// True if gossip reports the node as unreachable. This is only a hint, and changes no other
     /// field. It expires after two session TTLs.
     pub unreachable: bool,
@@ -456,9 +459,10 @@ impl GroupStatus {
     }
 
     /// Returns the number of replicas, including the primary, that are running and in the in-sync
-    /// set. A primary that serves on promises is running, although it may have no session.
+    /// set. With failsafe, a server can be running although it has no session.
     pub fn confirming_count(&self) -> usize {
-        let is_running = |r: &ReplicaStatus| r.alive || r.state == ReplicaState::Primary;
+        let is_running =
+            |r: &ReplicaStatus| r.alive || r.promising || r.state == ReplicaState::Primary;
         self.replicas.iter().filter(|replica| replica.in_sync && is_running(replica)).count()
     }
 
@@ -751,6 +755,7 @@ impl TableView<'_> {
             alive: replica.session.is_some(),
             unreachable: unreachable.contains(node),
             in_sync: replica.in_sync,
+            promising: group.relies_on_promises(replica),
             proven: replica.is_proven(),
             priority: self.table.priority(group, node),
             unhealthy: self.table.unhealthy(group, node).map(str::to_owned),

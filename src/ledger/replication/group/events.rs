@@ -144,7 +144,8 @@ impl GroupRow {
     /// Returns whether a primary could acknowledge no write, because too few replicas are running
     /// and in sync.
     fn lacks_replicas(&self) -> bool {
-        let confirming = self.others().filter(|r| r.in_sync && r.session.is_some()).count();
+        let is_running = |r: &GroupReplica| r.session.is_some() || self.relies_on_promises(r);
+        let confirming = self.others().filter(|r| r.in_sync && is_running(r)).count();
         self.last_promotion.is_some() && confirming + 1 < self.settings.min_in_sync as usize
     }
 

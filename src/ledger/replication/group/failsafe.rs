@@ -58,6 +58,11 @@ impl GroupRow {
             && self.others().any(|replica| replica.is_promising && replica.session.is_some())
     }
 
+    /// Returns whether the primary last recorded that a replica's promises are a sign of its life.
+    pub fn relies_on_promises(&self, replica: &GroupReplica) -> bool {
+        self.promise_use() == PromiseUse::Possible && replica.is_promising
+    }
+
     /// Returns whether no server of the group has a session.
     pub fn is_down(&self) -> bool {
         self.replicas.iter().all(|replica| replica.session.is_none())

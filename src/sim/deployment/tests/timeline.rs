@@ -153,6 +153,25 @@ fn group_without_replicas_is_not_serving() {
     });
 }
 
+#[test]
+fn replicas_that_reach_only_their_primary_keep_the_group_serving() {
+    run(SYNC, async |deployment| {
+        sleep(3 * SECOND).await;
+        ["b", "c"].iter().for_each(|replica| deployment.inject(faults::NO_MEMBERS, replica));
+        sleep(20 * SECOND).await;
+        deployment.await_write().await;
+        let status = deployment.status().await;
+        assert_eq!(status.replicas.iter().filter(|replica| replica.alive).count(), 1);
+        assert_eq!(status.service(), GroupService::Serving);
+        let spans = deployment.timeline();
+        assert!(spans.iter().all(|span| span.serving == Some(true)), "{spans:#?}");
+        ["b", "c"].iter().for_each(|replica| deployment.inject(faults::KILL, replica));
+        sleep(8 * SECOND).await;
+        assert_eq!(deployment.status().await.service(), GroupService::CannotAcknowledge);
+        assert_eq!(deployment.timeline().last().unwrap().serving, Some(false));
+    });
+}
+
 /// Returns who is the primary from which second. A lease ends 2 s after its last renewal.
 fn spans(events: &[(u64, HistoryKind)]) -> String {
     use HistoryKind::*;
