@@ -1,5 +1,6 @@
 //! Compares what Tenure says about the group with what its clients experience.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,7 +25,12 @@ impl Deployment {
             self.think(2 * SECOND);
             let asked_at = Instant::now();
             let status = node.groups().status(GROUP).ok();
-            let is_serving = |s: &GroupStatus| s.service() == GroupService::Serving;
+            // If nobody tries to write, a pause does not show that a write would fail.
+            let has_clients = |process: Arc<Process>| {
+                process.server.get().is_none_or(|server| *lock(&server.database.has_clients))
+            };
+            let is_loaded = self.processes().all(has_clients);
+            let is_serving = |s: &GroupStatus| is_loaded && s.service() == GroupService::Serving;
             let status = status.filter(|s| is_serving(s) || s.problems.is_empty());
             let Some(status) = status else {
                 explained_at = Instant::now();
