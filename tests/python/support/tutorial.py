@@ -77,7 +77,8 @@ def fetch(url: str) -> str:
 def check_status_page(host: str) -> None:
     """Checks the page's address, and that its data has what the tutorial says it shows."""
     page = (ROOT / "docs/getting-started/tutorial.md").read_text(encoding="utf-8")
-    (port,) = re.findall(r"<http://127\.0\.0\.1:(\d+)/>", page)
+    # The later address is that of the cluster on three machines.
+    port = re.findall(r"<http://127\.0\.0\.1:(\d+)/>", page)[0]
     assert "<title>" in fetch(f"http://{host}:{port}/")
 
     def is_complete() -> bool:
