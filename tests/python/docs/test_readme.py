@@ -22,7 +22,16 @@ REDIS_SOURCES = [
     "primary's machine is lost",
     "power failure of everything, AOF",
 ]
-LOCK_SOURCES = ["1 on 1", "64 on 64", "leader killed", "leader frozen"]
+PAIR_SOURCES = ["1 on 1", "64 on 64"]
+LEADER_SOURCES = ["leader killed", "leader frozen"]
+# The figures in the README's prose, each as the README and the performance page word it.
+CONDITIONS = [
+    (r"(\S+ ms) per disk sync", r"a sync takes (\S+ ms)"),
+    (r"(\S+ ms) per round trip", r"a round trip takes (\S+ ms)"),
+    (r"needs (\S+ s) to leave a frozen leader", r"needed (\S+ s) to leave a frozen leader"),
+    (r"a failure timeout of (\S+ s)", r"`failure_timeout` are all (\S+ s)"),
+    (r"take (\S+ ns) around an empty write", r"\| guarded write \| (\S+ ns)"),
+]
 
 
 def build_and_run(prefix, directory, text):
@@ -87,9 +96,17 @@ def tables(page):
 def test_tables_have_the_figures_of_the_performance_page():
     page, readme = tables("docs/reference/performance.md"), tables("README.md")
     expected = [page["fault"][row][::-1] for row in REDIS_SOURCES]
-    assert list(readme["Downtime of Redis"].values()) == expected
-    locks = page["lock pairs per second, with delays"] | page["time to the next grant, ms"]
-    expected = [locks[row][:3] for row in LOCK_SOURCES]
-    assert list(readme["Locks on three servers"].values()) == expected
-    (write,) = page["measurement"]["guarded write"]
-    assert f"a gated write costs {write}." in (ROOT / "README.md").read_text()
+    assert list(readme["Time without writes to Redis"].values()) == expected
+    expected = [page["lock pairs per second, with delays"][row][:3] for row in PAIR_SOURCES]
+    assert list(readme["Lock pairs per second, on three servers"].values()) == expected
+    expected = [page["time to the next grant, ms"][row][:3] for row in LEADER_SOURCES]
+    assert list(readme["Time until the next grant, in ms"].values()) == expected
+
+
+@pytest.mark.parametrize(("in_readme", "on_page"), CONDITIONS)
+def test_prose_has_the_figures_of_the_performance_page(in_readme, on_page):
+    def figure(page, pattern):
+        (found,) = re.findall(pattern, " ".join((ROOT / page).read_text().split()))
+        return found
+
+    assert figure("README.md", in_readme) == figure("docs/reference/performance.md", on_page)
