@@ -68,7 +68,9 @@ struct GateStatus {
   GateMode mode;
   uint64_t epoch, epoch_seen;
   milliseconds remaining;
-  uint64_t grants, renewals, losses, permits, in_flight, rejected, passed, uncertain;
+  uint64_t grants, renewals, losses, permits, in_flight, rejected;
+  uint64_t passed;  ///< Writes that were admitted without a lease, in log-only mode.
+  uint64_t uncertain;
   std::optional<Leader> leader;
   std::string json;
 };
