@@ -107,9 +107,14 @@ SCHEDULE_FIELDS = """\
 """
 
 
+def _rarity(row: tuple[str, str, str]) -> tuple[bool, bool]:
+    """Sorts the stable settings first, then the experimental ones, then those for tests."""
+    return row[2].startswith("Only for tests"), row[2].startswith("Experimental")
+
+
 def _settings(rows: Iterable[tuple[str, str, str]], prefix: str = "") -> str:
     lines = []
-    for name, default, text in rows:
+    for name, default, text in sorted(rows, key=_rarity):
         if name.startswith(prefix):
             keyword = name.removeprefix(prefix).replace(".", "_")
             names = f"``{keyword}``"

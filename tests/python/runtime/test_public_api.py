@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import itertools
 import pydoc
 import re
 import typing
@@ -95,6 +96,11 @@ def test_help_describes_every_option():
             assert [name for name in options if f"``{name}``" not in text] == [], owner
             described += 1
     assert described >= 17 or not hasattr(typing, "Unpack")
+
+
+def test_help_lists_experimental_settings_and_those_for_tests_last():
+    kinds = re.findall(r"(?m)^- ``.*?``: (Experimental|Only for tests)?", tenure.Node.__doc__)
+    assert [kind for kind, _ in itertools.groupby(kinds)] == ["", "Experimental", "Only for tests"]
 
 
 def counterpart(name):
