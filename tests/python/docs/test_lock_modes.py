@@ -63,9 +63,11 @@ def test_only_readers_share_the_index(guide, node, admits, function, readers):
 
 
 def test_fence_would_reject_valid_holders_of_a_semaphore(node):
-    *older, newest = (node.acquire("exports", ttl=LIMIT, **EXPORTS) for _ in range(3))
-    stored = tenure.admit_epoch(b"", newest.token).record
-    for grant in older:
-        assert grant.held
-        with pytest.raises(tenure.FencedError):
-            tenure.admit_epoch(stored, grant.token)
+    with contextlib.ExitStack() as stack:
+        locks = [node.lock("exports", ttl=LIMIT, **EXPORTS) for _ in range(3)]
+        *older, newest = map(stack.enter_context, locks)
+        stored = tenure.admit_epoch(b"", newest.token).record
+        for grant in older:
+            assert grant.held
+            with pytest.raises(tenure.FencedError):
+                tenure.admit_epoch(stored, grant.token)
