@@ -27,7 +27,7 @@ case $1 in
     suite variants
     ;;
   slow)
-    setup native clang celery ninja promtool web
+    setup native clang celery ninja promtool systemd web
     make server
     # `make test` runs these too, but does not install promtool.
     scripts/rust-tests.sh default -- observability::

@@ -148,22 +148,13 @@ for group in "$@"; do
   esac
 done
 
-apt_install() (
-  export DEBIAN_FRONTEND=noninteractive
-  # Tests start their own servers on private ports, so the packages must not start services.
-  policy=/usr/sbin/policy-rc.d
-  if [ ! -e $policy ]; then
-    trap 'rm -f $policy' EXIT
-    printf '#!/bin/sh\nexit 101\n' >$policy
-    chmod +x $policy
-  fi
+apt_install() {
   apt-get -qq update >/dev/null
   # The names of two packages include the distribution's PostgreSQL version.
   version=$(apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]\+\)$/\1/p')
   set -- "${@/postgresql-server-dev/postgresql-server-dev-$version}"
-  apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends \
-    "${@/postgresql-plpython3/postgresql-plpython3-$version}" >/dev/null
-)
+  scripts/apt-install.sh "${@/postgresql-plpython3/postgresql-plpython3-$version}"
+}
 
 if [ ${#missing[@]} -gt 0 ]; then
   if can_install; then

@@ -35,11 +35,11 @@ class Shell:
 
     _shell: Program
 
-    def run(self, script: str) -> str:
+    def run(self, script: str, seconds: float = 2 * LIMIT) -> str:
         """Runs a script in the shell, and returns its output. No command may fail."""
         self._shell.send(f"set -e; eval {shlex.quote(script)} </dev/null 2>&1; echo; echo DONE")
-        lines, deadline = [], time.monotonic() + 2 * LIMIT
-        while (line := self._shell.line(2 * LIMIT)) != "DONE":
+        lines, deadline = [], time.monotonic() + seconds
+        while (line := self._shell.line(seconds)) != "DONE":
             print(line)
             assert time.monotonic() < deadline, script
             lines.append(line)
