@@ -65,6 +65,38 @@ def test_find_package_rejects_a_request_for_a_later_version(prefix, tmp_path):
             )
 
 
+@pytest.mark.parametrize(
+    ("requested", "accepted"),
+    [
+        ("", "0.1.0 0.2.0 0.2.1 0.3.0 0.3.1 0.10.0 1.0.0"),
+        ("0.2", "0.2.0 0.2.1 0.3.0 0.3.1 0.10.0 1.0.0"),
+        ("0.3.1", "0.3.1 0.10.0 1.0.0"),
+        ("1.1", ""),
+        ("0.2 EXACT", "0.2.0"),
+        ("0.2.1 EXACT", "0.2.1"),
+        ("0.1...<0.3", "0.1.0 0.2.0 0.2.1"),
+        ("0.1...0.3", "0.1.0 0.2.0 0.2.1 0.3.0"),
+        ("0.2.1...<0.3.1", "0.2.1 0.3.0"),
+        ("0.2...0.2", "0.2.0"),
+        ("0.3...<1", "0.3.0 0.3.1 0.10.0"),
+        ("0...<0.1", ""),
+        ("0.4...0.9", ""),
+    ],
+)
+def test_find_package_accepts_only_the_requested_versions(tmp_path, requested, accepted):
+    template = (ROOT / "bindings/cpp/tenureConfigVersion.cmake.in").read_text()
+    script = ""
+    for version in ("0.1.0", "0.2.0", "0.2.1", "0.3.0", "0.3.1", "0.10.0", "1.0.0"):
+        (folder := tmp_path / version).mkdir()
+        (folder / "tenureConfigVersion.cmake").write_text(template.replace("@VERSION@", version))
+        # CMake loads this file only if it accepts the version.
+        (folder / "tenureConfig.cmake").write_text(f"message({version})")
+        script += "unset(tenure_DIR CACHE)\n"
+        script += f'find_package(tenure {requested} QUIET PATHS "{folder}" NO_DEFAULT_PATH)\n'
+    (tmp_path / "find.cmake").write_text(script)
+    assert run_build(["cmake", "-P", tmp_path / "find.cmake"]).stderr.split() == accepted.split()
+
+
 @SLOW
 def test_add_subdirectory(tmp_path):
     configure_and_build(CONSUMER / "subdirectory", tmp_path, f"-DTENURE_LIBRARY_DIR={DEV_BUILD}")
