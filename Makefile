@@ -6,6 +6,8 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export CARGO_TERM_COLOR ?= never
+# The backend in pyproject.toml is a wrapper of maturin, so maturin's warning about it is wrong.
+export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
 # The tests start hundreds of interpreters. Without bytecode files, each would compile the package.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -28,7 +30,8 @@ SETUP := scripts/setup.sh $(VENV) tools
 PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal $(TESTS)
 WITH_RIGS := PYTHONPATH="$(CURDIR)/tests/python/rigs" $(PY)
 SQL_PROGRAM := $(if $(filter 1,$(SQL)),tenure-sql)
-PYTHON_SOURCES := python tests/python tests/models examples integrations bench scripts
+PYTHON_SOURCES := python bindings/python tests/python tests/models examples integrations bench \
+  scripts
 
 .PHONY: help
 help:

@@ -9,7 +9,8 @@
 #   redis       redis/ and valkey/: current releases of both servers
 #   rocksdb     rocksdb/: the newest supported RocksDB
 #   checkers    checkers/ and actionlint/: the programs that check wheels and workflows
-#   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython
+#   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython, and a
+#               free-threaded one, which is not supported
 #   postgres    postgres-VERSION/: the supported versions of PostgreSQL that Debian 12 lacks
 #   patroni     patroni/: Patroni, with a Python that can be copied to where its user can read it
 #   node        node/: the Redis clients for Node.js, and a newer Node.js than Debian 12 has
@@ -101,6 +102,7 @@ for group in "$@"; do
     pythons)
       conda_environment python-3.10-x86_64 python=3.10
       conda_environment python-3.15-x86_64 python=3.15
+      conda_environment python-3.14t-x86_64 python-freethreading=3.14
       CONDA_OVERRIDE_GLIBC=2.17 conda_environment python-3.14-aarch64 \
         --platform linux-aarch64 --no-pyc python=3.14
       ;;

@@ -52,7 +52,7 @@ fingerprint() {
 
 build_source() {
   cp LICENSE-THIRD-PARTY "$out"
-  "$venv/bin/maturin" sdist -o "$out"
+  scripts/release/sdist.sh "$venv/bin/maturin" "$out"
   scripts/release/source.sh "$out/tenure-$version-source.tar.gz" LICENSE-THIRD-PARTY
 }
 

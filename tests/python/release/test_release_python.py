@@ -122,10 +122,19 @@ def test_arm_wheel_is_a_client_of_x86_members(start, tmp_path):
     assert run(client, SLOW, cwd=tmp_path / "arm").stdout == "aarch64 True\n"
 
 
+def test_free_threaded_python_is_refused(tmp_path):
+    python = fresh_environment("3.14t", tmp_path / "venv")
+    with pytest.raises(AssertionError, match="No matching distribution"):
+        install_wheel(python)
+    for source in (artifact(SDIST), ROOT):
+        with pytest.raises(AssertionError, match="cannot install Tenure on a free-threaded Python"):
+            run([python, "-m", "pip", "install", "--no-cache-dir", source], SLOW)
+
+
 @pytest.mark.timeout(0)
 def test_sdist_installs(build, description, monkeypatch, tmp_path):
     # Optimization would take much longer, and does not depend on the sdist's contents.
-    monkeypatch.setenv("MATURIN_PEP517_ARGS", "--profile=dev")
+    monkeypatch.setenv("MATURIN_PEP517_ARGS", "--profile=dev --locked")
     python = fresh_environment("3.15", tmp_path / "venv")
     # The sdist's files have the time of the commit, so cargo could reuse a build of other sources.
     packages = ("tenure", "tenure-cli", "tenure-program", "tenure-python", "tenure-sentinel")
