@@ -191,6 +191,13 @@ groups:
         annotations:
           summary: "The primary of group {{ $labels.subject }} is slow"
           runbook_url: *runbook_url
+      - alert: TenureGroupRefusingClients
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_refusing_clients"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server of group {{ $labels.subject }} refuses new clients"
+          runbook_url: *runbook_url
       - alert: TenureGroupPaused
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_paused"})
         for: 1h

@@ -127,7 +127,8 @@ typedef int32_t tenure_position_kind;
 #endif // __cplusplus
 
 /**
- * The end of a replica's log, for the host to fill in. The values are preset to 0.
+ * The end of a replica's log, for the host to fill in. The values are preset to 0. Before release
+ * 0.4, the struct ended after `offset`, so check `struct_size` if the library may be that old.
  */
 typedef struct tenure_position {
   /**
@@ -146,6 +147,21 @@ typedef struct tenure_position {
    * See #tenure_log_position.
    */
   uint64_t offset;
+  /**
+   * The offset up to which the log is applied, if `has_applied` is set. A host that stores
+   * records before it applies them should report this, so that a planned switchover waits until
+   * its successor can apply the rest in time. It must reach `offset` without any further record.
+   */
+  uint64_t applied;
+  /**
+   * Nonzero if the host has set `applied`.
+   */
+  uint32_t has_applied;
+  /**
+   * Nonzero if the server refuses new clients, for example at its limit of connections. That
+   * raises an alert, and has no other effect.
+   */
+  uint32_t refuses_clients;
 } tenure_position;
 
 /**
@@ -468,7 +484,8 @@ int32_t tenure_replica_wait_registered(struct tenure_replica replica,
 
 /**
  * Switches over from this primary to a replica, and waits for the result. No acknowledged write is
- * lost.
+ * lost. The call first waits until the successor can apply the rest of its log in time; see
+ * #tenure_position.
  *
  * @param replica Replica handle.
  * @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.

@@ -37,8 +37,9 @@ struct LogPosition {
 
 /// What a replica reports about its log. See #tenure_position_kind.
 struct Position {
-  static Position at(uint64_t epoch, uint64_t offset) noexcept {
-    return {PositionKind::At, {epoch, offset}};
+  static Position at(uint64_t epoch, uint64_t offset,
+                     std::optional<uint64_t> applied = std::nullopt) noexcept {
+    return {PositionKind::At, {epoch, offset}, applied};
   }
   static Position empty() noexcept { return {PositionKind::Empty, {}}; }
   static Position resyncing() noexcept { return {PositionKind::Resyncing, {}}; }
@@ -48,6 +49,8 @@ struct Position {
 
   PositionKind kind;
   LogPosition log;  ///< The end of the log, or with PositionKind::Unknown its epoch, if known.
+  std::optional<uint64_t> applied = std::nullopt;  ///< See #tenure_position.
+  bool refuses_clients = false;                    ///< See #tenure_position.
 };
 
 /// See #tenure_upstream.
@@ -109,6 +112,10 @@ struct ReplicaHostCalls {
       out->kind = static_cast<int32_t>(position->kind);
       out->epoch = position->log.epoch;
       out->offset = position->log.offset;
+      if (out->struct_size < sizeof *out) return {};
+      out->applied = position->applied.value_or(0);
+      out->has_applied = position->applied.has_value();
+      out->refuses_clients = position->refuses_clients;
       return {};
     });
   }

@@ -680,6 +680,11 @@ fn add_replica_metrics(table: &mut MetricTable, cluster: &StatusView) {
         each(|_, replica| Some(replica.lag_offset? as f64)),
     );
     table.gauges(
+        "replica_apply_lag_seconds",
+        "How long the replica has had the oldest record that it has not applied.",
+        each(|_, replica| Some(replica.apply_lag?.as_secs_f64())),
+    );
+    table.gauges(
         "replica_confirmation_time_seconds",
         "How long a recent write of a sync group has waited for the replica.",
         each(|_, replica| Some(replica.confirmation_time?.as_secs_f64())),

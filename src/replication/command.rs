@@ -82,6 +82,25 @@ pub struct Upstream {
     pub replica_id: u64,
 }
 
+/// What a host answers when it is asked for its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HostReport {
+    /// The end of the local log.
+    pub position: ReplicaPosition,
+    /// The offset up to which the log is applied, from a host that stores records before it applies
+    /// them. A planned switchover waits until its successor can apply the rest in time.
+    pub applied: Option<u64>,
+    /// True if the server refuses new clients, for example at its limit of connections. That raises
+    /// an alert, and has no other effect.
+    pub refuses_clients: bool,
+}
+
+impl From<ReplicaPosition> for HostReport {
+    fn from(position: ReplicaPosition) -> HostReport {
+        HostReport { position, applied: None, refuses_clients: false }
+    }
+}
+
 /// A call to the host. `replication::runtime::ReplicaHost` and `ShardHost` describe the callbacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostCall {
@@ -297,7 +316,7 @@ pub enum CallResult {
     /// The command succeeded.
     Done,
     /// Result of [`HostCall::Position`].
-    Position(ReplicaPosition),
+    Position(HostReport),
     /// Result of [`HostCall::CopyPoll`].
     Copy(CopyProgress),
     /// Result of [`DriverCommand::Submit`].

@@ -182,6 +182,16 @@ impl TableView<'_> {
                 problems
                     .push(ProblemCode::LinkDown.with(format!("{node} cannot reach the primary")));
             }
+            // A replica is often not ready for a moment after a burst of writes.
+            let is_late = progress.apply_lag(node) > Some(group.settings.switchover_timeout);
+            if is_late && self.table.is_eligible(group, node) {
+                let message = describe_backlog(group, node, Some(progress));
+                problems.push(ProblemCode::ReplicaNotReady.with(message));
+            }
+            if progress.replicas.get(node).is_some_and(|r| r.refuses_clients == Some(true)) {
+                let message = format!("{node} refuses new clients");
+                problems.push(ProblemCode::RefusingClients.with(message));
+            }
         }
         if group.is_paused && problems.iter().all(|problem| problem.code != ProblemCode::Paused) {
             let problem = ProblemCode::Paused.with("automatic failover and repair are paused");
@@ -236,9 +246,13 @@ impl TableView<'_> {
         {
             let name = &group.name;
             if self.is_primary(group, &node.name) {
-                if page.group(group.id).is_some_and(|progress| progress.is_awaiting_writes(group)) {
+                let progress = page.group(group.id);
+                if progress.is_some_and(|progress| progress.is_awaiting_writes(group)) {
                     let message = format!("the switchover of group {name} waits for a long write");
                     problems.push(ProblemCode::SwitchingOver.with(message));
+                } else if let Some(backlog) = describe_wait_for_ready(table, group, progress) {
+                    let message = format!("no replica of group {name} is ready: {backlog}");
+                    problems.push(ProblemCode::NoSuccessor.with(message));
                 } else if group.others().any(|replica| table.is_primary_candidate(group, replica)) {
                     problems.push(
                         ProblemCode::SwitchingOver.with(format!("switching over group {name}")),
@@ -285,7 +299,10 @@ impl TableView<'_> {
                 format!("{node} is catching up in group {group}")
             }
             (MigrationStep::Replace, _, Some(node)) => {
-                format!("removing {node} from group {group}")
+                let served = self.table.group(group).filter(|row| row.is_served_by(node));
+                let backlog = served.and_then(|row| describe_wait_for_ready(self.table, row, None));
+                let cause = backlog.map(|backlog| format!(": {backlog}")).unwrap_or_default();
+                format!("removing {node} from group {group}{cause}")
             }
             _ => "rolling back".to_owned(),
         };
@@ -294,6 +311,32 @@ impl TableView<'_> {
             None => state,
         }
     }
+}
+
+/// Describes a backlog if the group has replicas that could take over, but none is ready.
+pub(super) fn describe_wait_for_ready(
+    table: &ReplicationTable,
+    group: &GroupRow,
+    progress: Option<&GroupProgress>,
+) -> Option<String> {
+    let candidates = group.others().filter(|replica| table.is_primary_candidate(group, replica));
+    let best = candidates.min_by_key(|replica| !replica.is_ready())?;
+    (!best.is_ready()).then(|| describe_backlog(group, &best.node, progress))
+}
+
+/// Says why the replica on `node` is not [ready](GroupReplica::is_ready).
+pub(super) fn describe_backlog(
+    group: &GroupRow,
+    node: &str,
+    progress: Option<&GroupProgress>,
+) -> String {
+    let lag = progress.and_then(|progress| progress.apply_lag(node));
+    format!(
+        "{node} needs longer than switchover_timeout_ms ({}) to apply the log that it has \
+         received{}",
+        format_duration(group.settings.switchover_timeout),
+        lag.map(|lag| format!(" in the last {}", format_duration(lag))).unwrap_or_default()
+    )
 }
 
 fn clock_problem(group: &GroupRow, progress: &GroupProgress) -> Option<Problem> {

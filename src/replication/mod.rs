@@ -38,7 +38,7 @@ pub use crate::ledger::replication::{
 };
 #[doc(hidden)]
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
-pub use command::{CopyOutcome, CopyProgress, ShardCopy, Upstream};
+pub use command::{CopyOutcome, CopyProgress, HostReport, ShardCopy, Upstream};
 pub use context::GroupPrimary;
 #[cfg(test)]
 pub(crate) use driver::testing::audit::WakeupAudit;

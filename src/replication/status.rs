@@ -227,6 +227,10 @@ pub enum ProblemCode {
     LinkDown,
     /// An in-sync replica has exceeded the lag limit, or delays `sync` writes by half of it.
     ReplicaLagging,
+    /// A replica that could be elected has an apply lag above the group's `switchover_timeout`.
+    ReplicaNotReady,
+    /// A host reports that it refuses new clients.
+    RefusingClients,
     /// A replica is not in the in-sync set.
     ReplicaOutOfSync,
     /// A replica has restarted or lost records, and has not caught up.
@@ -321,6 +325,10 @@ pub struct ReplicaStatus {
     /// The primary's offset minus the replica's; `None` if either is unknown or their epochs
     /// differ.
     pub lag_offset: Option<u64>,
+    /// How long the replica has had the oldest record that it has not applied; `None` if its host
+    /// does not say.
+    #[serde(rename = "apply_lag_ms", with = "optional_millis")]
+    pub apply_lag: Option<Duration>,
     /// How long a recent write of a `sync` group has waited for the replica; `None` if none has.
     #[serde(rename = "confirmation_time_us", with = "optional_micros")]
     pub confirmation_time: Option<Duration>,
@@ -772,6 +780,7 @@ impl TableView<'_> {
             lag_offset: offsets
                 .filter(|(primary, own)| primary.epoch == own.epoch)
                 .map(|(primary, own)| primary.offset.saturating_sub(own.offset)),
+            apply_lag: replica.session.and(progress).and_then(|p| p.apply_lag(node)),
             confirmation_time: self.confirmation_time(group, node, page),
             errors: errors.cloned().collect(),
         }

@@ -104,7 +104,7 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 44] = [
+pub const RULES: [AlertRule; 45] = [
     rule("no_quorum", AlertLevel::Critical, member_alerts::no_quorum),
     rule("node_poisoned", AlertLevel::Critical, member_alerts::poisoned),
     rule("member_diverged", AlertLevel::Critical, member_alerts::diverged),
@@ -128,6 +128,7 @@ pub const RULES: [AlertRule; 44] = [
     rule("group_failsafe_unarmed", AlertLevel::Warning, group_alerts::failsafe_unarmed),
     rule("group_lease_too_short", AlertLevel::Warning, group_alerts::lease_too_short),
     rule("group_primary_slow", AlertLevel::Warning, group_alerts::primary_slow),
+    rule("group_refusing_clients", AlertLevel::Warning, group_alerts::refusing_clients),
     rule("group_paused", AlertLevel::Warning, group_alerts::paused),
     rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, gate_alerts::renewal_late),
@@ -485,6 +486,8 @@ mod tests {
             &["group_lease_too_short"],
         ),
         (|s| add_problem(s, ProblemCode::PrimarySlow), &["group_primary_slow"]),
+        (|s| add_problem(s, ProblemCode::RefusingClients), &["group_refusing_clients"]),
+        (|s| add_problem(s, ProblemCode::ReplicaNotReady), &["group_replica_degraded"]),
         (|s| s.groups = None, &[]),
         (|s| group(s).replicas[1].state = ReplicaState::OutOfSync, &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = ReplicaState::Unproven, &["group_under_replicated"]),

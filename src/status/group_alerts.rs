@@ -94,6 +94,17 @@ fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect
     }
 }
 
+/// Returns a finding for each group that has a problem. `title` receives the group's name.
+fn problem_findings(
+    status: &StatusView,
+    code: ProblemCode,
+    title: impl Fn(String) -> String,
+    effect: &str,
+) -> Vec<Finding> {
+    let groups = status.known_groups().filter(|group| has_problem(group, code));
+    groups.map(|group| group_finding(status, group, title(escaped(&group.name)), effect)).collect()
+}
+
 /// An alert has the group's status in its text, so it suggests the history, which has the cause.
 fn history(status: &StatusView, group: &GroupStatus) -> Option<String> {
     command(status, &format!("group history {}", name_argument(&group.name)))
@@ -225,7 +236,8 @@ pub(super) fn replica_degraded(status: &StatusView) -> Vec<Finding> {
         let title = format!("Group {} has a degraded replica", escaped(&group.name));
         let effect = "A replica is unhealthy, cut off or lagging, or has a slow clock.";
         let is_reported = group.replicas.iter().any(|r| r.unhealthy.is_some() || r.link_down);
-        let is_lagging = has_problem(group, ProblemCode::ReplicaLagging);
+        let is_lagging = has_problem(group, ProblemCode::ReplicaLagging)
+            || has_problem(group, ProblemCode::ReplicaNotReady);
         let has_slow_clock = has_problem(group, ProblemCode::ClocksDisagree);
         (is_reported || is_lagging || has_slow_clock)
             .then(|| group_finding(status, group, title, effect))
@@ -261,13 +273,15 @@ pub(super) fn failsafe_unarmed(status: &StatusView) -> Vec<Finding> {
 }
 
 pub(super) fn primary_slow(status: &StatusView) -> Vec<Finding> {
-    let finding = |group: &GroupStatus| {
-        let title = format!("The primary of group {} is slow", escaped(&group.name));
-        let effect = "It is not replaced for that. Check its disk and its load.";
-        group_finding(status, group, title, effect)
-    };
-    let slow = status.known_groups().filter(|group| has_problem(group, ProblemCode::PrimarySlow));
-    slow.map(finding).collect()
+    let effect = "It is not replaced for that. Check its disk and its load.";
+    let title = |name| format!("The primary of group {name} is slow");
+    problem_findings(status, ProblemCode::PrimarySlow, title, effect)
+}
+
+pub(super) fn refusing_clients(status: &StatusView) -> Vec<Finding> {
+    let effect = "It is not replaced for that. Check its limit on connections, and who holds them.";
+    let title = |name| format!("A server of group {name} refuses new clients");
+    problem_findings(status, ProblemCode::RefusingClients, title, effect)
 }
 
 pub(super) fn lease_too_short(status: &StatusView) -> Vec<Finding> {

@@ -86,7 +86,8 @@ IS(offsetof(tenure_peer_change, node), 24);
 
 IS(sizeof(tenure_replica), 8);
 IS(sizeof(tenure_log_position), 16);
-IS(sizeof(tenure_position), 24);
+IS(sizeof(tenure_position), 40);
+IS(offsetof(tenure_position, applied), 24);
 IS(sizeof(tenure_upstream), 48);
 IS(sizeof(tenure_location), 56);
 IS(sizeof(tenure_replica_host), 80);

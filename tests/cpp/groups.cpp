@@ -30,7 +30,11 @@ class Log : public tenure::ReplicaHost {
   std::vector<ReplicationMode> modes() const override { return {ReplicationMode::Async}; }
   tenure::Result<tenure::Position> position(std::string_view) override {
     const uint64_t epoch = epoch_;
-    return epoch == 0 ? tenure::Position::empty() : tenure::Position::at(epoch, epoch + writes_);
+    if (epoch == 0) return tenure::Position::empty();
+    if (!is_overloaded) return tenure::Position::at(epoch, epoch + writes_);
+    tenure::Position position = tenure::Position::at(epoch, epoch + writes_, /*applied=*/0);
+    position.refuses_clients = true;
+    return position;
   }
   tenure::Result<void> follow(std::string_view, const std::optional<tenure::Upstream>& primary,
                               uint64_t epoch) override {
@@ -44,6 +48,8 @@ class Log : public tenure::ReplicaHost {
   }
   uint64_t append() { return epoch_ + ++writes_; }
   bool is_following() const { return is_following_; }
+
+  std::atomic<bool> is_overloaded{false};
 
  private:
   std::atomic<uint64_t> epoch_, writes_{0};
@@ -167,6 +173,10 @@ static void failover_needs_an_eligible_replica(const tenure::Groups& groups, con
   // The report is repeated, because an election would reset it.
   WAIT_UNTIL(b.replica->report_link(false) && reports(R"("link_down":true)"));
   b.replica->report_link(true).value();
+  b.log->is_overloaded = true;
+  WAIT_UNTIL(reports("replica_not_ready") && reports("refusing_clients"));
+  b.log->is_overloaded = false;
+  WAIT_UNTIL(!reports("refusing_clients"));
   b.replica->set_priority(77).value();
   WAIT_UNTIL(reports(R"("priority":77)"));
   CHECK(fails(b.replica->set_persistence("tape"), Status::InvalidArgument));

@@ -16,6 +16,7 @@ class Database {
   bool is_resyncing() { return false; }
   bool is_empty() { return end_of_log().second == 0; }
   bool is_applying() { return false; }
+  uint64_t applied_offset() { return end_of_log().second; }
   void detach() {}
   void replicate_from(std::string_view, uint64_t, uint64_t) {}
 

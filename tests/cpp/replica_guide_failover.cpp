@@ -29,6 +29,7 @@ class Database {
   bool is_empty() { return epoch_ == 0; }
   bool is_applying() { return false; }
   std::pair<uint64_t, uint64_t> end_of_log() { return {epoch_, epoch_}; }
+  uint64_t applied_offset() { return epoch_; }
   uint64_t append(std::string_view, uint64_t epoch) { return epoch; }
   void detach() { upstream_ = 0; }
   void replicate_from(std::string_view, uint64_t, uint64_t) {

@@ -302,7 +302,8 @@ pub extern "C" fn tenure_replica_wait_registered(
 }
 
 /// Switches over from this primary to a replica, and waits for the result. No acknowledged write is
-/// lost.
+/// lost. The call first waits until the successor can apply the rest of its log in time; see
+/// #tenure_position.
 ///
 /// @param replica Replica handle.
 /// @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.

@@ -4,7 +4,9 @@ use std::ffi::c_void;
 use std::sync::Arc;
 
 use tenure::base::{Error, Result, Status};
-use tenure::replication::{LogPosition, ReplicaHost, ReplicaPosition, ReplicationMode, Upstream};
+use tenure::replication::{
+    HostReport, LogPosition, ReplicaHost, ReplicaPosition, ReplicationMode, Upstream,
+};
 
 use crate::args::{borrow, out_of_range, reserved};
 use crate::base::{tenure_bytes, tenure_error};
@@ -68,9 +70,10 @@ pub enum tenure_position_kind {
     Unknown = 4,
 }
 
-/// The end of a replica's log, for the host to fill in. The values are preset to 0.
+/// The end of a replica's log, for the host to fill in. The values are preset to 0. Before release
+/// 0.4, the struct ended after `offset`, so check `struct_size` if the library may be that old.
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct tenure_position {
     /// Size of this struct in bytes.
     pub struct_size: u32,
@@ -80,6 +83,15 @@ pub struct tenure_position {
     pub epoch: u64,
     /// See #tenure_log_position.
     pub offset: u64,
+    /// The offset up to which the log is applied, if `has_applied` is set. A host that stores
+    /// records before it applies them should report this, so that a planned switchover waits until
+    /// its successor can apply the rest in time. It must reach `offset` without any further record.
+    pub applied: u64,
+    /// Nonzero if the host has set `applied`.
+    pub has_applied: u32,
+    /// Nonzero if the server refuses new clients, for example at its limit of connections. That
+    /// raises an alert, and has no other effect.
+    pub refuses_clients: u32,
 }
 
 /// The primary that a replica is to follow. Valid until the callback returns.
@@ -244,13 +256,13 @@ impl ReplicaHost for HostCallbacks {
         self.modes.clone()
     }
 
-    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+    fn position(&self, group: &str) -> Result<HostReport> {
         use tenure_position_kind as Kind;
         let struct_size = size_of::<tenure_position>() as u32;
-        let mut out = tenure_position { struct_size, kind: 0, epoch: 0, offset: 0 };
+        let mut out = tenure_position { struct_size, ..tenure_position::default() };
         host_call!(self.position(borrow(group), &mut out))?;
         let tenure_position { kind, epoch, offset, .. } = out;
-        match kind {
+        let position = match kind {
             _ if kind == Kind::At as i32 => Ok(ReplicaPosition::At(LogPosition { epoch, offset })),
             _ if kind == Kind::Empty as i32 => Ok(ReplicaPosition::Empty),
             _ if kind == Kind::Resyncing as i32 => Ok(ReplicaPosition::Resyncing),
@@ -261,7 +273,9 @@ impl ReplicaHost for HostCallbacks {
                 Status::ServiceFailed,
                 format!("cannot use the position: kind {kind} is not a tenure_position_kind"),
             )),
-        }
+        }?;
+        let applied = (out.has_applied != 0).then_some(out.applied);
+        Ok(HostReport { position, applied, refuses_clients: out.refuses_clients != 0 })
     }
 
     fn follow(&self, group: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()> {

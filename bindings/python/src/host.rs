@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tenure::base::text::excerpt;
 use tenure::base::{Error, Result, Status};
 use tenure::replication::{
-    CopyOutcome, CopyProgress, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition,
+    CopyOutcome, CopyProgress, HostReport, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition,
     ReplicationMode, ShardCopy, ShardHost, ShardLoad, ShardRange, Upstream,
 };
 
@@ -20,7 +20,7 @@ use crate::host_calls::HostCalls;
 
 enum HostReply {
     Done,
-    Position(ReplicaPosition),
+    Position(HostReport),
     Progress(CopyProgress),
     Load(Option<NodeLoad>),
     Failed(Error),
@@ -78,9 +78,9 @@ impl ReplicaHost for PythonHost {
         self.modes.clone()
     }
 
-    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+    fn position(&self, group: &str) -> Result<HostReport> {
         match self.call("position", json!([group]))? {
-            HostReply::Position(position) => Ok(position),
+            HostReply::Position(report) => Ok(report),
             _ => Err(unexpected_response()),
         }
     }
@@ -202,10 +202,12 @@ impl ShardPlug {
         self.calls.respond(number, HostReply::Done);
     }
 
-    /// Completes a `position` call with an epoch and an offset.
-    fn position(&self, number: u64, position: (u64, u64)) {
-        let position = LogPosition { epoch: position.0, offset: position.1 };
-        self.calls.respond(number, HostReply::Position(ReplicaPosition::At(position)));
+    /// Completes a `position` call with an epoch and an offset, and the rest of a `HostReport`.
+    #[pyo3(signature = (number, end, applied=None, refuses_clients=false))]
+    fn position(&self, number: u64, end: (u64, u64), applied: Option<u64>, refuses_clients: bool) {
+        let position = ReplicaPosition::At(LogPosition { epoch: end.0, offset: end.1 });
+        let report = HostReport { position, applied, refuses_clients };
+        self.calls.respond(number, HostReply::Position(report));
     }
 
     /// Completes a `position` call with the reason why the replica has no position. `reason` is a
@@ -217,14 +219,14 @@ impl ShardPlug {
             "unknown" => ReplicaPosition::Unknown { epoch: None },
             _ => return Err(invalid(py, "reason", "expected empty, resyncing or unknown")),
         };
-        self.calls.respond(number, HostReply::Position(position));
+        self.calls.respond(number, HostReply::Position(position.into()));
         Ok(())
     }
 
     /// Completes a `position` call with only an epoch.
     fn unknown_offset(&self, number: u64, epoch: u64) {
         let position = ReplicaPosition::Unknown { epoch: (epoch != 0).then_some(epoch) };
-        self.calls.respond(number, HostReply::Position(position));
+        self.calls.respond(number, HostReply::Position(position.into()));
     }
 
     /// Completes a `copy_poll` call.

@@ -54,6 +54,7 @@ __all__ = [
     "CallbackError",
     "GroupPermit",
     "GroupStatus",
+    "HostReport",
     "LossStatus",
     "NoPosition",
     "Position",
@@ -88,6 +89,22 @@ class Position(NamedTuple):
     """Epoch of the primary that wrote the last record; 0 if the record predates the group."""
     offset: int
     """Offset in the host's own unit, such as bytes or records. 0 is an ordinary offset."""
+
+
+@dataclasses.dataclass(frozen=True)
+class HostReport:
+    """A :class:`Position` with what else the host knows. ``position`` may return either."""
+
+    position: Position
+    """The end of the log."""
+    applied: int | None = None
+    """The offset up to which the log is applied, if the host stores records before it applies them.
+
+    A planned switchover then waits until its successor can apply the rest in time. The value must
+    reach the position's offset without any further record.
+    """
+    refuses_clients: bool = False
+    """Whether the server refuses new clients. That raises an alert, and has no other effect."""
 
 
 class NoPosition(enum.Enum):
@@ -194,6 +211,8 @@ class Problem(TypedDict):
         "replica_unhealthy",
         "link_down",
         "replica_lagging",
+        "replica_not_ready",
+        "refusing_clients",
         "replica_out_of_sync",
         "replica_unproven",
         "replica_down",
@@ -249,6 +268,8 @@ class ReplicaStatus(TypedDict):
     """How long the replica has been behind the primary; ``None`` if unknown."""
     lag_offset: int | None
     """The primary's offset minus this replica's offset; ``None`` if unknown."""
+    apply_lag_ms: int | None
+    """How long the replica has had its oldest unapplied record; ``None`` unless its host says."""
     confirmation_time_us: int | None
     """How long a recent write of a ``sync`` group has waited for the replica, if any has."""
     errors: list[CallbackError]
@@ -342,7 +363,7 @@ class ReplicaHost(Protocol):
         once, when the replica is opened.
         """
 
-    def position(self, group: str) -> Position | UnknownOffset | NoPosition:
+    def position(self, group: str) -> Position | HostReport | UnknownOffset | NoPosition:
         """Returns the end of the local log, or why the replica has no position.
 
         Offsets must be comparable between the replicas. Store the epoch where clients cannot delete
@@ -396,12 +417,14 @@ class ReplicaRunner(HostRunner):
             self.plug.no_position(number, result.value)
         elif isinstance(result, UnknownOffset):
             self.plug.unknown_offset(number, result.epoch)
+        elif isinstance(result, HostReport):
+            self.plug.position(number, result.position, result.applied, result.refuses_clients)
         elif isinstance(result, tuple):
             self.plug.position(number, result)
         else:
             raise TypeError(
-                "position: expected a Position, an UnknownOffset, EMPTY, RESYNCING or UNKNOWN, "
-                f"not {result!r}"
+                "position: expected a Position, a HostReport, an UnknownOffset, EMPTY, RESYNCING "
+                f"or UNKNOWN, not {result!r}"
             )
 
 

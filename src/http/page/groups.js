@@ -39,11 +39,15 @@ const error = (e) => html`<span class="sub ${e.is_failing ? "critical" : ""}">${
 const confirmation = (us) => Number.isFinite(us)
   ? html`<span class="sub">confirms in ${(us / 1000).toFixed(1)} ms</span>` : nothing;
 
+const applyLag = (ms) => Number.isFinite(ms)
+  ? html`<span class="sub">apply lag ${duration(ms)}</span>` : nothing;
+
 const replicaRow = (r) => html`<tr>
   <td><bdi>${r.node}</bdi> <bdi class="soft mid">${r.address}</bdi>${list(r.errors).map(error)}</td>
   <td>${replicaState(r)}</td>
   <td class="right">${r.position ? stacked(r.position) : DATA[r.data] ?? "unknown"}</td>
-  <td class="right nowrap">${duration(r.lag_ms)}${confirmation(r.confirmation_time_us)}</td>
+  <td class="right nowrap">${duration(r.lag_ms)}${applyLag(r.apply_lag_ms)}${
+    confirmation(r.confirmation_time_us)}</td>
   <td class="right nowrap wide">${count(r.lag_offset)}</td></tr>`;
 
 const problem = ({ message }) => html`<div class="problem">${

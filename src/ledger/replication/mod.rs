@@ -78,9 +78,9 @@ pub use migration::{
     ReplicaChange,
 };
 pub use op::{
-    GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage, ReplicationCommand,
-    ReplicationOp, ReplicationOutcome, ReplicationQuery, ReplicationQueryResult,
-    ReplicationRejection, SlowWrites, TablePage,
+    ApplyProgress, GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage,
+    ReplicationCommand, ReplicationOp, ReplicationOutcome, ReplicationQuery,
+    ReplicationQueryResult, ReplicationRejection, SlowWrites, TablePage,
 };
 pub use permissions::{GroupSet, ServerPermissions};
 pub(super) use read::MEMBERSHIPS_MAX;

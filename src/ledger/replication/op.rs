@@ -66,6 +66,26 @@ pub struct PositionReport {
     /// From a primary: true while its switchover waits for a long write.
     #[n(15)]
     pub is_awaiting_writes: bool,
+    /// `None` from a primary, and if the host does not say how far it has applied its log.
+    #[cbor(n(16), decode_with = "tagged::optional")]
+    pub apply: Option<ApplyProgress>,
+    /// `Some(true)` if the host refuses new clients, and otherwise `None`.
+    #[n(17)]
+    pub refuses_clients: Option<bool>,
+}
+
+/// How far a replica has applied the log that it has received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ApplyProgress {
+    /// The offset up to which the log is applied.
+    #[n(0)]
+    pub applied: u64,
+    /// How long the replica has had the oldest record that it has not applied.
+    #[n(1)]
+    pub lag: Duration,
+    /// True if the replica can apply the rest within the group's `switchover_timeout`.
+    #[n(2)]
+    pub is_ready: bool,
 }
 
 /// Slow writes that are no fault of a primary.
@@ -99,6 +119,8 @@ impl PositionReport {
             is_failsafe_in_use: false,
             slow_writes: None,
             is_awaiting_writes: false,
+            apply: None,
+            refuses_clients: None,
         }
     }
 }

@@ -45,7 +45,9 @@ use crate::ledger::replication::{
     ReplicaPosition, ReplicationMode, ReplicationOp, ReplicationOutcome,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
-use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
+use crate::replication::command::{
+    CallId, CallResult, DriverCommand, HostCall, HostReport, Upstream,
+};
 use crate::replication::context::{FollowUp, PollContext};
 use crate::replication::exchange::PrimaryStanding;
 use crate::replication::latency::is_too_slow;
@@ -319,11 +321,12 @@ impl ReplicaMachine {
         now: LocalTime,
     ) -> FollowUp {
         let follow_up = match (&completion, self.sampler.position()) {
-            (CallCompletion::Finished(CallResult::Position(position)), Some(last))
+            (CallCompletion::Finished(CallResult::Position(report)), Some(last))
                 if self.is_read_routine =>
             {
-                match (last.log(), position.log()) {
-                    _ if *position == last => FollowUp::Nothing,
+                match (last.log(), report.position.log()) {
+                    _ if self.sampler.is_unchanged(report) => FollowUp::Nothing,
+                    _ if report.position == last => FollowUp::Report,
                     (Some(old), Some(new)) if old.epoch == new.epoch && old < new => {
                         FollowUp::Report
                     }
@@ -370,10 +373,14 @@ impl ReplicaMachine {
                 self.read.iter_mut().for_each(|read| read.has_failed = false);
                 self.sampler.invalidate();
             }
-            (ReplicaCall::Position(issued_at), CallResult::Position(position)) => {
+            (ReplicaCall::Position(issued_at), CallResult::Position(report)) => {
+                let position = report.position;
+                // A primary applies what it writes, whatever its host still says of that.
+                let is_promoted = matches!(self.host, HostRole::Promoted(_));
+                let applied = report.applied.filter(|_| !is_promoted);
                 self.read = None;
                 self.has_connected |= self.sampler.position().is_some_and(|last| last < position);
-                if self.sampler.on_read(Some(position), issued_at)
+                if self.sampler.on_read(Some(HostReport { applied, ..report }), issued_at)
                     && let Some(epoch) = self.lease_epoch()
                 {
                     // The log has lost records. Step down, or this primary would write different

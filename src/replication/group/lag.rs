@@ -54,6 +54,16 @@ pub(crate) fn reached(
     position.filter(|position| group.is_in_epoch(*position))
 }
 
+/// Returns the position up to which a replica has reported its log as applied.
+pub(crate) fn applied(
+    group: &GroupRow,
+    replica: &GroupReplica,
+    context: &PollContext<'_>,
+) -> Option<LogPosition> {
+    let offset = context.progress(group, replica.unproven_rev)?.apply(&replica.node)?.applied;
+    reported(group, replica, context).map(|end| LogPosition { offset, ..end })
+}
+
 /// Returns whether a replica's link to the primary is up; `None` if the replica cannot report it.
 pub(crate) fn is_link_up(
     group: &GroupRow,

@@ -2,6 +2,7 @@
 //! switchover.
 
 pub(super) mod acks;
+mod apply;
 pub(super) mod failover;
 mod health;
 pub(super) mod in_sync;

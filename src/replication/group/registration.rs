@@ -104,12 +104,13 @@ impl LocalHost {
 
     pub(crate) fn on_probed(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         let Some((_, result)) = self.probe_pacer.complete(call, completion, now) else { return };
-        // Unless the host reports `Empty`, assume that it has data.
-        self.spec.has_data = !matches!(result, CallResult::Position(ReplicaPosition::Empty));
-        self.spec.position = match result {
-            CallResult::Position(position) if self.spec.group.is_some() => Some(position),
+        let position = match result {
+            CallResult::Position(report) => Some(report.position),
             _ => None,
         };
+        // Unless the host reports `Empty`, assume that it has data.
+        self.spec.has_data = position != Some(ReplicaPosition::Empty);
+        self.spec.position = position.filter(|_| self.spec.group.is_some());
         self.is_probed = true;
         self.probe_pacer.retry_at = now + PROBE_INTERVAL;
     }

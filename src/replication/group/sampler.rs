@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
+use super::apply::ApplyMeter;
 use crate::base::LocalTime;
 use crate::ledger::replication::{
     GroupPhase, GroupReplica, GroupRow, HostStage, LogPosition, MigrationStep, PositionReport,
     ReplicaPosition, ReplicationMode,
 };
-use crate::replication::command::CallId;
+use crate::replication::command::{CallId, HostReport};
 use crate::replication::context::PollContext;
 
 /// Interval between reads while a switchover or a migration is waiting for this replica's position,
@@ -102,6 +103,9 @@ pub(crate) struct PositionSampler {
     /// True if `last` is still valid: since it was read, no read has failed and `invalidate` has
     /// not been called.
     is_current: bool,
+    /// `None` unless the host has said at the last read how far it has applied its log.
+    apply: Option<ApplyMeter>,
+    refuses_clients: bool,
     /// Number of times that the position went backwards or changed to `Resyncing` or `Unknown`.
     regressions: u64,
     /// The last report that the ledger has recorded.
@@ -129,6 +133,14 @@ impl PositionSampler {
         if self.is_current { self.last } else { None }
     }
 
+    /// Returns whether a read has nothing to add to the last one. A backlog ages by itself.
+    pub(crate) fn is_unchanged(&self, report: &HostReport) -> bool {
+        self.position() == Some(report.position)
+            && self.refuses_clients == report.refuses_clients
+            && self.apply.is_none()
+            && report.applied.is_none()
+    }
+
     /// Returns whether something waits for the next read, and would not wait for a routine one.
     pub(crate) fn is_read_awaited(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
         let Some(position) = self.position() else { return true };
@@ -145,6 +157,15 @@ impl PositionSampler {
             || group.replicas.iter().any(is_catching_up)
             || is_migrating(group, context)
             || group.settings.mode == ReplicationMode::Async && is_awaited(group, context)
+            || self.is_awaited_successor(group, context)
+    }
+
+    /// Returns whether a switchover to this replica is waiting for its reports. In `sync` mode, the
+    /// primary needs them only to learn how far the log is applied.
+    fn is_awaited_successor(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
+        group.phase == GroupPhase::Serving
+            && group.successor.as_deref() == Some(context.name)
+            && (group.settings.mode == ReplicationMode::Async || self.apply.is_some())
     }
 
     /// Returns whether a read is due. If not, requests a wake-up for the time of the next read.
@@ -164,7 +185,9 @@ impl PositionSampler {
             }
         }
         let Some(issued_at) = self.issued_at else { return true };
-        let interval = if self.is_read_awaited(group, context) {
+        let interval = if self.is_awaited_successor(group, context) {
+            URGENT_INTERVAL
+        } else if self.is_read_awaited(group, context) {
             self.interval.min(awaited_interval(group, context))
         } else if measures_lag {
             group.settings.report_interval()
@@ -177,15 +200,17 @@ impl PositionSampler {
     }
 
     /// Records the result of a read; `None` if it failed. Returns whether the log has regressed.
-    pub(crate) fn on_read(
-        &mut self,
-        position: Option<ReplicaPosition>,
-        issued_at: LocalTime,
-    ) -> bool {
+    pub(crate) fn on_read(&mut self, report: Option<HostReport>, issued_at: LocalTime) -> bool {
         self.issued_at = Some(issued_at);
-        self.is_current = position.is_some();
+        self.is_current = report.is_some();
         self.interval = self.interval.saturating_mul(2);
-        let Some(position) = position else { return false };
+        let Some(HostReport { position, applied, refuses_clients }) = report else { return false };
+        self.refuses_clients = refuses_clients;
+        let meter = self.apply.take();
+        let observe = |(end, applied): (LogPosition, u64)| {
+            ApplyMeter::observe(meter, end.offset, applied, issued_at)
+        };
+        self.apply = position.log().zip(applied).map(observe);
         let Some(last) = self.last.replace(position) else { return false };
         let has_regressed = position < last || position != last && !position.is_exact();
         self.regressions += u64::from(has_regressed);
@@ -203,6 +228,8 @@ impl PositionSampler {
     ) -> Option<SentReport> {
         let report = complete(PositionReport {
             has_regressed: self.regressions != self.recorded_regressions,
+            apply: self.apply.as_ref().map(|m| m.progress(group.settings.switchover_timeout)),
+            refuses_clients: self.refuses_clients.then_some(true),
             ..PositionReport::new(group.id, self.last?)
         });
         // Report after a migration's cutover even if the position is unchanged: the primary deletes
@@ -221,12 +248,15 @@ impl PositionSampler {
             return None;
         }
         let epoch = |report: &PositionReport| report.position.log().map(|log| log.epoch);
+        let readiness = |report: &PositionReport| report.apply.map(|apply| apply.is_ready);
         let has_only_advanced = recorded.is_some_and(|recorded| {
             epoch(&recorded) == epoch(&report)
+                && readiness(&recorded) == readiness(&report)
                 && recorded.written.is_some() == report.written.is_some()
                 && PositionReport {
                     position: report.position,
                     written: report.written,
+                    apply: report.apply,
                     confirmation_times: report.confirmation_times.clone(),
                     ..recorded
                 } == report
@@ -290,9 +320,6 @@ fn awaited_interval(group: &GroupRow, context: &PollContext<'_>) -> Duration {
             let is_paused = row.step == MigrationStep::Fence;
             let max = if is_paused { URGENT_INTERVAL } else { IMPORT_INTERVAL };
             interval = interval.min(max);
-        }
-        if group.successor.as_deref() == Some(context.name) {
-            interval = URGENT_INTERVAL;
         }
     }
     interval

@@ -22,6 +22,10 @@
 //! 5. Propose the *handover*, the ledger operation that elects the successor. Then release the
 //!    lease.
 //!
+//! If the successor's host says how far it has applied its log, a planned switchover that is not
+//! forced counts a position as reached only once it is applied. The promotion would have to wait
+//! for that anyway, and by then the group would have lost its primary.
+//!
 //! If the successor does not catch up in time, the primary cancels the switchover, reopens its gate
 //! and keeps the lease. The wait for long writes lasts until the request is withdrawn.
 //!
@@ -43,7 +47,7 @@
 use std::time::Duration;
 
 use super::health::PrimaryFault;
-use super::lag::{LagMeter, reached};
+use super::lag::{LagMeter, applied, reached};
 use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
 use crate::base::{LocalTime, Status, Token};
 use crate::gate::{planned_drain_timeout, planned_grace_timeout};
@@ -287,8 +291,10 @@ impl SwitchoverMachine {
         let has_slot = context.switchovers < MAX_SWITCHOVERS;
         // The choice costs a pass over the candidates' groups, so it waits for the slot too.
         let is_queued = must_leave && !has_slot && fault.is_none();
-        let successor =
-            if must_leave && !is_queued { choose_successor(group, lag, context) } else { None };
+        let is_planned = fault.is_none() && context.closing.is_none();
+        let successor = (must_leave && !is_queued)
+            .then(|| choose_successor(group, lag, is_planned, context))
+            .flatten();
         // A switchover that can complete only by luck is worth its time only if it saves writes.
         let has_every_write = |replica: &GroupReplica| {
             context.table.can_take_over(group, replica)
@@ -399,20 +405,31 @@ impl SwitchoverMachine {
         if has_alternative {
             deadline = deadline.min(started_at + SHORT_TIMEOUT);
         }
-        let position =
+        let received =
             if successor.is_proven() { reached(group, successor, context) } else { None };
+        let must_apply =
+            is_planned && successor.readiness.is_some() && group.is_switchover_forced.is_none();
+        let position =
+            if must_apply { received.min(applied(group, successor, context)) } else { received };
         if context.is_due(deadline) {
             let waited = (now - started_at).as_millis();
+            let mark = self.pause.as_ref().and_then(|pause| pause.last).unwrap_or(initial);
             let reason = match &self.pause {
                 Some(pause) if !pause.is_drained => {
                     format!("the writes in flight did not finish within {waited} ms")
+                }
+                _ if must_apply && mark.is_reached_by(received) => {
+                    format!("{name} did not apply the log within {waited} ms")
                 }
                 _ => format!("{name} did not catch up within {waited} ms"),
             };
             return self.cancel(group, reason, context);
         }
         let is_reached = |mark: &PositionMark| mark.is_reached_by(position);
-        if self.pause.is_some() || is_reached(&initial) {
+        // A successor that applies more slowly than the primary writes can reach the initial
+        // position in time, and yet be far from the final one.
+        let may_pause = is_reached(&initial) && (successor.is_ready() || !must_apply);
+        if self.pause.is_some() || may_pause {
             if is_planned && self.pause.is_none() && !has_passed_grace_period {
                 let (kind, timeout) =
                     (SwitchoverCall::GracePeriod, planned_grace_timeout(drain_timeout));
@@ -441,7 +458,7 @@ impl SwitchoverMachine {
         if context.is_due(self.next_read) {
             self.next_read = now + URGENT_INTERVAL;
             context.wake_at(self.next_read);
-            if group.settings.mode == ReplicationMode::Async {
+            if group.settings.mode == ReplicationMode::Async || must_apply {
                 context.request_progress(group);
             }
         }
@@ -540,13 +557,29 @@ impl SwitchoverMachine {
 }
 
 /// Returns the best successor, unless it would probably fail. This node would then be elected
-/// again, and retry at once.
-fn choose_successor(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> Option<String> {
+/// again, and retry at once. A planned switchover also waits until a successor is ready.
+fn choose_successor(
+    group: &GroupRow,
+    lag: &LagMeter,
+    is_planned: bool,
+    context: &mut PollContext<'_>,
+) -> Option<String> {
+    // A `sync` primary does not read the reports routinely, so their apply lags may be old.
+    let own_rev = context.table.nodes.get(context.name).map(|node| node.rev);
+    let progress = context.progress(group, own_rev.max(Some(group.rev)));
+    if is_planned && progress.is_none() && group.others().any(|r| r.readiness.is_some()) {
+        context.request_progress(group);
+        context.wake_at(context.now + RETRY_DELAY);
+        return None;
+    }
     let catch_up = |replica: &GroupReplica| {
         let position = reached(group, replica, context);
         let since = lag.behind_since(group, position).unwrap_or(context.now);
-        CatchUp { lag: context.now - since, position }
+        let apply_lag = progress.and_then(|progress| progress.apply_lag(&replica.node));
+        CatchUp { lag: (context.now - since).max(apply_lag.unwrap_or_default()), position }
     };
-    let (best, drawback) = context.table.choose_successor(group, context.clock, catch_up)?;
-    (drawback != Some(Drawback::Unlikely)).then(|| best.node.clone())
+    let (best, drawback) =
+        context.table.choose_successor(group, context.clock, is_planned, catch_up)?;
+    (drawback != Some(Drawback::Unlikely) && (best.is_ready() || !is_planned))
+        .then(|| best.node.clone())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::RouteReplica;
 use super::Shards;
 use super::admin::errors::rejection_error;
-use super::admin::{choose_successor, switchover_result, timeout_error};
+use super::admin::{SwitchoverRequest, switchover_result, timeout_error};
 use super::core::{ReplicationCore, ReplicationState};
 use super::open_host::OpenHost;
 use crate::base::sync::lock;
@@ -19,6 +19,7 @@ use crate::ledger::{RequiredLock, missing_serve};
 use crate::node::delivery::check_may_block;
 use crate::node::table_feed::read_progress;
 use crate::replication::exchange::PrimaryStanding;
+use crate::replication::explain::describe_wait_for_ready;
 use crate::replication::{
     ExplainSubject, Explanation, GroupState, GroupStatus, ProblemCode, ReplicaRole, ReplicaState,
     TableView,
@@ -250,23 +251,35 @@ impl ReplicationCore {
             let message = format!("cannot resign: this node is not the primary of group {group}");
             Error::new(Status::NotHolder, message)
         })?;
-        let node = match to {
-            Some(node) => NodeId::from_argument("to", node)?.to_string(),
-            None => choose_successor(self.engine(), &self.snapshot()?.table, group)?,
-        };
+        let to = to.map(|node| NodeId::from_argument("to", node)).transpose()?;
+        let (engine, to) = (self.engine(), to.as_ref().map(NodeId::as_str));
+        let held = RequiredLock { key, token };
+        SwitchoverRequest { engine, group, to, is_forced: false, timeout, on_wait: &|_| {} }.run(
+            || self.with_state(|state| Arc::new(state.driver.table().clone())),
+            |node, timeout| self.attempt_resignation(group, &held, node, timeout),
+        )
+    }
+
+    fn attempt_resignation(
+        &self,
+        group: &str,
+        held: &RequiredLock,
+        node: &str,
+        timeout: Duration,
+    ) -> Result<String> {
         let request = |node: &str| {
-            let lock = RequiredLock { key: key.clone(), token };
             let step = PrimaryOp::RequestSwitchover(node.to_owned());
-            self.execute(self.session.id(), ReplicationOp::Primary { lock, step })
+            self.execute(self.session.id(), ReplicationOp::Primary { lock: held.clone(), step })
         };
-        match request(&node)? {
+        match request(node)? {
             ReplicationOutcome::Rejected(reason) => {
+                let node = node.to_owned();
                 let command = ReplicationCommand::Switchover { group: group.to_owned(), node };
                 Err(self.with_state(|s| rejection_error(reason, Some(&command), s.view().table))?)
             }
             ReplicationOutcome::Done { rev } => {
                 let result = self.wait_for_result(ExplainSubject::Group(group), timeout, |view| {
-                    if view.table.rev < rev { None } else { switchover_result(view, group, &node) }
+                    if view.table.rev < rev { None } else { switchover_result(view, group, node) }
                 });
                 if result.is_err()
                     && (interrupt::is_interrupted()
@@ -300,12 +313,16 @@ impl ReplicationCore {
             remaining.iter().all(|(_, has_other)| !has_other).then_some(())
         });
         let describe = |(group, has_other): (String, bool)| {
+            let driver = &lock(&self.state).driver;
+            let table = driver.table();
+            let backlog =
+                table.group(&group).and_then(|row| describe_wait_for_ready(table, row, None));
             let cause = if !has_other {
                 "no replica is running"
-            } else if lock(&self.state).driver.is_awaiting_writes(&group) {
+            } else if driver.is_awaiting_writes(&group) {
                 "its switchover waits for a long write"
             } else {
-                "no replica has caught up"
+                backlog.as_deref().unwrap_or("no replica has caught up")
             };
             format!("group {group}: this node remains the primary, because {cause}")
         };

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::base::{Error, Result, Status, json};
-use crate::ledger::replication::{ReplicaPosition, ReplicationMode, ShardRange};
+use crate::ledger::replication::{ReplicationMode, ShardRange};
 use crate::replication::{
-    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ReplicaOptions, ReplicationOptions,
-    ShardCopy, Upstream,
+    CopyOutcome, CopyProgress, HostReport, LoadWeights, NodeLoad, ReplicaOptions,
+    ReplicationOptions, ShardCopy, Upstream,
 };
 
 /// A database that replicates its own log. These three callbacks are all that automatic failover
@@ -44,12 +44,12 @@ pub trait ReplicaHost: Send + Sync {
     /// This callback must be cheap: it runs at no fixed rate, and very often during a switchover.
     ///
     /// On a [`ShardHost`] that belongs to no group, `group` is empty. In that case, return
-    /// [`ReplicaPosition::Empty`] only if a group may overwrite the host's data.
+    /// [`crate::replication::ReplicaPosition::Empty`] only if a group may overwrite its data.
     ///
     /// # Errors
     /// Return an error if the storage cannot serve requests. A primary is replaced once this
     /// callback has been failing for the group's `failure_timeout`.
-    fn position(&self, group: &str) -> Result<ReplicaPosition>;
+    fn position(&self, group: &str) -> Result<HostReport>;
 
     /// Starts replicating from `primary`, and discards the local records that the primary does not
     /// have. The callback need not wait for the connection to be established. `epoch` is the

@@ -177,7 +177,7 @@ impl Shards {
             let Some(gate) = core.gate(&name).filter(|gate| gate.check().is_ok()) else { continue };
             let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
             let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).ok().map(|()| now_ms);
-            let Some(position) = host.position(&name)?.log() else { continue };
+            let Some(position) = host.position(&name)?.position.log() else { continue };
             // Check the gate again. If it is still open, this node held the lease while it read the
             // position, so no other primary has acknowledged a write.
             if gate.check().is_ok() {

@@ -146,6 +146,7 @@ impl<'a> BalanceRound<'a> {
         let priority = |node| self.table.priority(group, node);
         self.table.is_primary_candidate(group, replica)
             && self.table.drawback(group, replica, Duration::ZERO, self.now).is_none()
+            && replica.is_ready()
             && replica.recent_failure(self.now).is_none()
             && Some(priority(&replica.node)) >= group.last_primary().map(priority)
     }

@@ -279,7 +279,8 @@ impl MigrationMachine {
         match (kind, result) {
             (_, CallResult::Failed(error)) => self.on_failure(kind, &error, now),
             (MigrationCall::InitialGrace, _) => self.is_grace_over = true,
-            (MigrationCall::Sample | MigrationCall::Position, CallResult::Position(position)) => {
+            (MigrationCall::Sample | MigrationCall::Position, CallResult::Position(report)) => {
+                let position = report.position;
                 match position.log() {
                     Some(log) if kind == MigrationCall::Position => {
                         self.set_stage(FenceStage::Finish(log.offset));

@@ -18,7 +18,7 @@ use crate::base::{Error, Result, Status};
 use crate::gate::{GroupPermit, LogAccess, Verdict};
 use crate::ledger::replication::{LogPosition, Persistence, ReplicaPosition, ReplicationMode};
 use crate::node::Node;
-use crate::replication::{Replica, ReplicaHost, ReplicaOptions, Upstream};
+use crate::replication::{HostReport, Replica, ReplicaHost, ReplicaOptions, Upstream};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Well below the lease TTL, so that a retry can reach a primary that is cut off.
@@ -91,6 +91,10 @@ pub struct Database {
     /// Until this time, the host answers no callback, client or replica.
     pub stalled_until: Mutex<Instant>,
     pub stream: Mutex<Stream>,
+    /// If set, the host applies each record this long after it has received it, and says how far.
+    pub apply_delay: Mutex<Option<Duration>>,
+    /// When each unapplied batch arrived, and the offset at which the log ended before it.
+    received: Mutex<Vec<(Instant, u64)>>,
 }
 
 /// The state of a replica's replication.
@@ -103,6 +107,14 @@ pub enum Stream {
 }
 
 impl Database {
+    /// Returns the offset of the last applied record, unless all that was received is applied.
+    fn backlog_after(&self) -> Option<u64> {
+        let delay = (*lock(&self.apply_delay))?;
+        let mut received = lock(&self.received);
+        received.retain(|(at, _)| at.elapsed() < delay);
+        received.first().map(|(_, offset)| *offset)
+    }
+
     fn wait_out_stall(&self) {
         while *lock(&self.stalled_until) > Instant::now() {
             sleep(REPLICATION_INTERVAL);
@@ -115,9 +127,14 @@ impl ReplicaHost for Database {
         ReplicationMode::ALL.to_vec()
     }
 
-    fn position(&self, _: &str) -> Result<ReplicaPosition> {
+    fn position(&self, _: &str) -> Result<HostReport> {
         self.wait_out_stall();
-        Ok(lock(&self.log).end().map_or(ReplicaPosition::Empty, ReplicaPosition::At))
+        let end = lock(&self.log).end();
+        let applied = self.backlog_after().or(end.map(|end| end.offset));
+        Ok(HostReport {
+            applied: applied.filter(|_| lock(&self.apply_delay).is_some()),
+            ..end.map_or(ReplicaPosition::Empty, ReplicaPosition::At).into()
+        })
     }
 
     fn follow(&self, _: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()> {
@@ -140,6 +157,10 @@ impl ReplicaHost for Database {
         self.wait_out_stall();
         if *lock(&self.write_fault) == Some(WriteFault::NoSpace) {
             return Err(Error::new(Status::Io, "no space left on device"));
+        }
+        if self.backlog_after().is_some() {
+            *lock(&self.role) = Role::Detached;
+            return Err(Status::Again.into());
         }
         *lock(&self.role) = Role::Primary(epoch);
         lock(&self.log).append(epoch);
@@ -165,6 +186,8 @@ impl Server {
             write_time: Mutex::default(),
             stalled_until: Mutex::new(Instant::now()),
             stream: Mutex::new(Stream::Flowing),
+            apply_delay: Mutex::default(),
+            received: Mutex::default(),
         });
         let options = ReplicaOptions {
             address: format!("{}:6379", process.name),
@@ -311,7 +334,10 @@ impl Server {
         if *lock(&self.database.role) != role {
             return None;
         }
-        *lock(&self.database.log) = log;
+        let previous = std::mem::replace(&mut *lock(&self.database.log), log).0.len() as u64;
+        if previous < end.offset && lock(&self.database.apply_delay).is_some() {
+            lock(&self.database.received).push((Instant::now(), previous));
+        }
         sleep(deployment.network.delay(name, &upstream.node)?);
         primary()?.server.get()?.replica.confirmed(upstream.replica_id, end);
         Some(())

@@ -362,7 +362,7 @@ impl Deployment {
         }
     }
 
-    fn with_database(&self, name: &str, action: impl FnOnce(&Database)) {
+    pub fn with_database(&self, name: &str, action: impl FnOnce(&Database)) {
         if let Some(process) = self.machine(name).process()
             && let Some(server) = process.server.get()
         {

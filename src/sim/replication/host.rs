@@ -12,7 +12,7 @@ use super::process::Pid;
 use super::tree::EntryId;
 use crate::base::{Error, LocalTime, Rng, Status, Token};
 use crate::ledger::replication::{GroupRow, LogPosition, ReplicaId, ReplicaPosition};
-use crate::replication::{CallId, CallResult, HostCall, Upstream};
+use crate::replication::{CallId, CallResult, HostCall, HostReport, Upstream};
 
 /// Name under which a server stores data that belongs to no group.
 pub const OWN_DATA: &str = "own";
@@ -125,6 +125,8 @@ pub struct HostParams {
     pub writes_keep_alives: bool,
     /// If set, replicas report the state of their link.
     pub reports_link: bool,
+    /// If set, hosts report a record as applied this long after it was written.
+    pub apply_delay_us: Option<u64>,
 }
 
 impl Default for HostParams {
@@ -136,6 +138,7 @@ impl Default for HostParams {
             copy_lag_us: 0,
             writes_keep_alives: false,
             reports_link: false,
+            apply_delay_us: None,
         }
     }
 }
@@ -285,7 +288,10 @@ impl Cluster {
     fn run_callback(&mut self, pid: Pid, call: HostCall) -> CallResult {
         match call {
             HostCall::Position { group } => {
-                return CallResult::Position(self.read_position(pid, &group.unwrap_or_default()));
+                let group = group.unwrap_or_default();
+                let position = self.read_position(pid, &group);
+                let applied = self.applied_offset(pid.machine, &group);
+                return CallResult::Position(HostReport { applied, ..position.into() });
             }
             HostCall::Follow { group, primary, epoch } => {
                 self.follow(pid, group, primary, epoch.unwrap_or_default())
@@ -318,6 +324,13 @@ impl Cluster {
             HostCall::Load => {}
         }
         CallResult::Done
+    }
+
+    fn applied_offset(&self, machine: usize, group: &str) -> Option<u64> {
+        let until_us = self.now_us.saturating_sub(self.host_params.apply_delay_us?);
+        let mut records = self.records.iter(self.disk(machine, group).head);
+        let last = records.find(|id| self.records[*id].written_us <= until_us);
+        Some(last.map_or(0, |id| self.records.depth(id)))
     }
 
     fn read_position(&mut self, pid: Pid, group: &str) -> ReplicaPosition {

@@ -199,6 +199,7 @@ pub(super) fn simulate(seed: u64) -> &'static str {
     c.has_failsafe = c.chance(60);
     c.skew_clocks();
     c.host_params.reports_link = true;
+    c.host_params.apply_delay_us = [None, Some(0), Some(SECOND / 5)][seed as usize % 3];
     c.host_params.writes_keep_alives = c.chance(50);
     let config = c.random_settings(mode).require_majority(false);
     c.execute(ReplicationCommand::create_group(GroupSpec { config, ..spec(size, mode) })).unwrap();

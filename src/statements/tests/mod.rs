@@ -7,7 +7,7 @@ use super::lexer::{Lexeme, Lexer};
 use super::*;
 use crate::base::{Config, Error};
 use crate::replication::{
-    GroupSpec, ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, Upstream,
+    GroupSpec, HostReport, ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, Upstream,
 };
 
 /// Examples of every statement kind and syntax variant.
@@ -407,8 +407,8 @@ impl ReplicaHost for UnpromotableHost {
         ReplicationMode::ALL.to_vec()
     }
 
-    fn position(&self, _: &str) -> Result<ReplicaPosition, Error> {
-        Ok(ReplicaPosition::Empty)
+    fn position(&self, _: &str) -> Result<HostReport, Error> {
+        Ok(ReplicaPosition::Empty.into())
     }
 
     fn follow(&self, _: &str, _: Option<&Upstream>, _: u64) -> Result<(), Error> {

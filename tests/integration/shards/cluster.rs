@@ -7,9 +7,10 @@ use std::time::Duration;
 use tenure::base::{Result, Status};
 use tenure::node::Node;
 use tenure::replication::{
-    CopyOutcome, CopyProgress, GroupConfig, GroupSpec, GroupStatus, LogPosition, NodeLoad, Replica,
-    ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, ReplicationOptions,
-    ServerStatus, ShardCopy, ShardHost, ShardLoad, ShardRange, Shards, Upstream, parse_ranges,
+    CopyOutcome, CopyProgress, GroupConfig, GroupSpec, GroupStatus, HostReport, LogPosition,
+    NodeLoad, Replica, ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode,
+    ReplicationOptions, ServerStatus, ShardCopy, ShardHost, ShardLoad, ShardRange, Shards,
+    Upstream, parse_ranges,
 };
 
 use crate::real_time::{stall_tolerant, unique_address};
@@ -146,11 +147,12 @@ impl ReplicaHost for MemoryHost {
         ReplicationMode::ALL.to_vec()
     }
 
-    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+    fn position(&self, group: &str) -> Result<HostReport> {
         self.enter("position", group)?;
         Ok(self
             .with_log(group, |log| log.end())
-            .map_or(ReplicaPosition::Empty, ReplicaPosition::At))
+            .map_or(ReplicaPosition::Empty, ReplicaPosition::At)
+            .into())
     }
 
     fn follow(&self, group: &str, primary: Option<&Upstream>, _: u64) -> Result<()> {

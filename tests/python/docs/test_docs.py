@@ -338,6 +338,7 @@ def test_replica_guide_python_host_acknowledges_writes_once_promoted(service):
         is_applying=lambda: False,
         is_empty=lambda: not epochs,
         end_of_log=lambda: (epochs[-1], len(epochs)),
+        applied_offset=lambda: len(epochs),
         start_epoch=epochs.append,
         append=append,
         serve_clients=serve_clients,

@@ -14,7 +14,7 @@ import tenure
 from cluster import Cluster
 from dictdb import wait_registered
 from shell import LONG_TIMEOUTS, start, tenure_command, values
-from tenure.replica import EMPTY, Position
+from tenure.replica import EMPTY, HostReport, Position
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -33,6 +33,7 @@ class Server:
     def __init__(self, group, name, end, *, is_paused=False):
         self.group, self.name, self.end = group, name, end
         self.upstream, self.is_paused, self.failing = None, is_paused, set()
+        self.report = {}
         self.node = tenure.connect(
             group.address,
             node_id=name,
@@ -50,7 +51,7 @@ class Server:
         upstream = self.group.servers.get(self.upstream)
         if upstream is not None and not self.is_paused:
             self.end = upstream.end
-        return self.end
+        return HostReport(self.end, **self.report) if self.report else self.end
 
     def follow(self, _group, primary, _epoch):
         self.upstream = primary and primary.node
@@ -146,6 +147,35 @@ def group(tmp_path):
         finally:
             for name in list(group.servers):
                 group.stop(name)
+
+
+def test_switchover_waits_until_the_successor_has_applied_its_log(group):
+    group.create("ab")
+    primary, successor = group.servers.values()
+    successor.report = {"applied": 0}
+    primary.write(30)
+    (alert,) = group.wait_for_alerts("group_replica_degraded")
+    assert "b needs longer than switchover_timeout_ms" in alert["text"]
+    assert "APPLY_LAG" in group.ok("group", "status", "orders")
+    assert group.status()["groups"][0]["replicas"][1]["apply_lag_ms"] > 0
+
+    result = group.run("group", "switchover", "orders", "--timeout", 0.5)
+    assert result.returncode == 1
+    assert "timed out waiting for group orders, whose primary keeps serving" in result.stderr
+    with pytest.raises(tenure.OperationTimeout, match="to apply the log"):
+        primary.replica.resign(timeout=0)
+    primary.write(1)
+    successor.report = {"applied": 31}
+    assert "primary b" in group.ok("group", "switchover", "orders", "--timeout", LIMIT)
+
+
+def test_server_that_refuses_clients_raises_an_alert(group):
+    group.create("ab")
+    group.servers["a"].report = {"refuses_clients": True}
+    (alert,) = group.wait_for_alerts("group_refusing_clients")
+    assert "a refuses new clients" in alert["text"]
+    group.servers["a"].report = {}
+    group.wait_healthy()
 
 
 @pytest.mark.suite("variants")

@@ -1,5 +1,6 @@
 //! The commands of `tenure group` and `tenure server`.
 
+use super::progress::HOST_REPORTS;
 use crate::base::FeatureLevel;
 use crate::ledger::history::HistoryKind;
 use crate::ledger::replication::op::ChangeResult;
@@ -267,6 +268,7 @@ impl TableChange<'_> {
 
     pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> ChangeResult {
         let replica = row.replica(node).ok_or(ReplicationRejection::NoReplica)?;
+        let is_forced = self.is_forced && self.level() >= HOST_REPORTS;
         match &row.phase {
             GroupPhase::Serving if row.incumbent().is_none() => {
                 return Err(ReplicationRejection::NoPrimary);
@@ -285,9 +287,10 @@ impl TableChange<'_> {
             GroupPhase::Serving if !self.table().is_primary_candidate(&row, replica) => {
                 return Err(ReplicationRejection::NotActive);
             }
-            GroupPhase::Serving if row.successor.as_deref() == Some(node) => {}
+            GroupPhase::Serving if row.successor.as_deref() == Some(node) && !is_forced => {}
             GroupPhase::Serving => {
                 row.successor = Some(node.to_owned());
+                row.is_switchover_forced = is_forced.then_some(true);
                 row.switchover_error = None;
                 self.put_group(row);
             }

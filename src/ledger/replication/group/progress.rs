@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use super::epochs::{EpochHistory, LogRank};
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{LedgerTime, SessionId, Token};
+use crate::base::{FeatureLevel, LedgerTime, SessionId, Token};
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
-    EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory,
-    PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection, SlowWrites,
+    ApplyProgress, EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition,
+    PositionHistory, PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection, SlowWrites,
 };
 
 /// How long after the last write a confirmation time is still shown.
 const CONFIRMATION_TIME_MEMORY: Duration = Duration::from_secs(10);
+/// From this level on, the ledger keeps [`PositionReport::apply`] and
+/// [`PositionReport::refuses_clients`].
+pub(super) const HOST_REPORTS: FeatureLevel = FeatureLevel(4);
 
 /// The latest report of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -70,6 +73,12 @@ pub struct ReplicaProgress {
     /// See [`PositionReport::is_awaiting_writes`].
     #[n(14)]
     pub(crate) is_awaiting_writes: bool,
+    /// See [`PositionReport::apply`].
+    #[cbor(n(15), decode_with = "tagged::optional")]
+    pub(crate) apply: Option<ApplyProgress>,
+    /// See [`PositionReport::refuses_clients`].
+    #[n(16)]
+    pub(crate) refuses_clients: Option<bool>,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -118,6 +127,16 @@ impl GroupProgress {
     /// Returns the last position that a replica's current process has reported.
     pub fn position(&self, node: &str) -> Option<ReplicaPosition> {
         self.replicas.get(node)?.position
+    }
+
+    /// Returns the last [`PositionReport::apply`] of a replica's current process.
+    pub fn apply(&self, node: &str) -> Option<ApplyProgress> {
+        self.replicas.get(node)?.apply
+    }
+
+    /// Returns [`ApplyProgress::lag`]; `None` if the replica's host does not say.
+    pub fn apply_lag(&self, node: &str) -> Option<Duration> {
+        self.apply(node).map(|apply| apply.lag)
     }
 
     /// See [`ReplicaProgress::is_detached`].
@@ -294,6 +313,8 @@ impl TableChange<'_> {
                 continue;
             }
             let now = self.now;
+            let keeps_host_report = self.level() >= HOST_REPORTS;
+            let apply = report.apply.filter(|_| keeps_host_report);
             let progress = self.progress(group.id);
             let replica = progress.replicas.entry(name.to_owned()).or_default();
             if seq <= replica.seq {
@@ -312,6 +333,8 @@ impl TableChange<'_> {
             replica.is_failsafe_in_use = report.is_failsafe_in_use;
             replica.slow_writes = report.slow_writes;
             replica.is_awaiting_writes = report.is_awaiting_writes;
+            replica.apply = apply;
+            replica.refuses_clients = report.refuses_clients.filter(|_| keeps_host_report);
             let had_failed_in = std::mem::replace(&mut replica.failed_in, report.failed_in);
             let is_intact = replica.last_known == Some(report.position);
             // A server that has forgotten its position in a restart still has the foreign data.
@@ -359,6 +382,7 @@ impl TableChange<'_> {
             let is_link_down = report.link_down_in.is_some_and(|epoch| group.is_serving_in(epoch));
             if let Some(replica) = group.replica_mut(name) {
                 replica.is_link_down = is_link_down;
+                replica.readiness = apply.map(|apply| apply.is_ready);
                 // Another revision means that the replica has become unproven for another reason.
                 if is_intact
                     && report.position.is_exact()
@@ -431,6 +455,7 @@ impl GroupRow {
         let is_serving = self.serving().is_some();
         if let Some(replica) = self.replica_mut(name) {
             replica.is_promising = false;
+            replica.readiness = None;
             // The new process may well be quicker.
             replica.failure.take_if(|failure| is_serving && !failure.kind.loses_ties());
         }

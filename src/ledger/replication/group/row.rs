@@ -42,9 +42,19 @@ pub struct GroupReplica {
     /// True while the primary may be serving on promises that do not include this new replica's.
     #[n(7)]
     pub is_joining: bool,
+    /// The last [`crate::ledger::replication::ApplyProgress::is_ready`]; `None` if the host does
+    /// not say how far it has applied its log.
+    #[n(8)]
+    pub readiness: Option<bool>,
 }
 
 impl GroupReplica {
+    /// Returns whether the replica can apply the rest of its log within the group's
+    /// `switchover_timeout`. That is assumed if its host does not say.
+    pub fn is_ready(&self) -> bool {
+        self.readiness != Some(false)
+    }
+
     /// Returns whether the replica is known to still have every record that it has confirmed.
     pub fn is_proven(&self) -> bool {
         self.unproven_rev.is_none()
@@ -416,6 +426,10 @@ pub struct GroupRow {
     /// True if the group starts from the existing data of its first primary.
     #[n(22)]
     pub is_adopted: bool,
+    /// `Some(true)` if the last request for a switchover was forced. The primary then does not wait
+    /// until the successor has applied its log.
+    #[n(23)]
+    pub is_switchover_forced: Option<bool>,
 }
 
 impl GroupRow {

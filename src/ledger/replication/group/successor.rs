@@ -12,7 +12,7 @@ use crate::ledger::replication::{
 /// How far a replica is, as well as the caller knows it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CatchUp {
-    /// Age of the oldest write that the replica lacks.
+    /// Age of the oldest write that the replica lacks, or has not applied.
     pub lag: Duration,
     /// The end of its log.
     pub position: Option<LogPosition>,
@@ -70,6 +70,7 @@ impl ReplicationTable {
         });
         (
             Reverse(failure.filter(|failure| failure.kind.loses_ties()).map(|failure| failure.at)),
+            replica.is_ready(),
             self.is_available(group, node),
             group.is_last_primary(node) && replica.is_proven(),
             replacement == Some(node),
@@ -77,11 +78,13 @@ impl ReplicationTable {
         )
     }
 
-    /// Returns the best target of a switchover, and its drawback.
+    /// Returns the best target of a switchover, and its drawback. `needs_ready` is true if the
+    /// caller would wait for a replica that is not [ready](GroupReplica::is_ready).
     pub fn choose_successor<'a>(
         &self,
         group: &'a GroupRow,
         now: LedgerTime,
+        needs_ready: bool,
         catch_up: impl Fn(&GroupReplica) -> CatchUp,
     ) -> Option<(&'a GroupReplica, Option<Drawback>)> {
         group
@@ -93,7 +96,9 @@ impl ReplicationTable {
                 let roles = self.groups_of(node).filter(|other| other.is_served_by(node)).count();
                 let suitability =
                     self.suitability(group, replica, group.ranked_failure(replica, now));
-                (*drawback, Reverse(suitability), roles, Reverse(catch_up(replica).position))
+                let is_unlikely = *drawback == Some(Drawback::Unlikely);
+                let obstacles = (is_unlikely, needs_ready && !replica.is_ready(), *drawback);
+                (obstacles, Reverse(suitability), roles, Reverse(catch_up(replica).position))
             })
     }
 }

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::errors::unknown_group_error;
-use super::{Administrator, migration_result};
+use super::{Administrator, SwitchoverRequest, migration_result};
 use crate::base::{Error, NodeId, Result, Status, interrupt};
-use crate::engine::Engine;
 use crate::ledger::HistoryRange;
 use crate::ledger::replication::{
-    CatchUp, GroupConfig, GroupPhase, GroupReplica, GroupSpec, ReplicaChange, ReplicaPosition,
-    ReplicationCommand, ReplicationTable, TOKEN_JUMP_MAX,
+    GroupConfig, GroupPhase, GroupSpec, ReplicaChange, ReplicationCommand, TOKEN_JUMP_MAX,
 };
 use crate::node::ledger_events::{LedgerEvent, read_events};
 use crate::node::table_feed::read_progress;
@@ -168,31 +166,48 @@ impl Groups {
 
     /// Transfers the primary role to `to`, or to any in-sync replica, and waits until it serves.
     /// Returns the name of the new primary. No acknowledged write is lost. In a group that has
-    /// never had a primary, `to` names the first primary.
+    /// never had a primary, `to` names the first primary. Unless it is forced, the call first waits
+    /// until the successor is ready to apply the rest of its log.
     ///
     /// # Errors
     /// - [`Status::Unsafe`] if the group has no primary or the successor is not in sync or, unless
     ///   forced, while the cluster is too slow for the group's lease.
     /// - [`Status::Cancelled`] with the reason if the switchover failed, for example because the
-    ///   successor did not catch up in time. The primary then keeps its lease.
+    ///   successor did not catch up in time, in which case the primary keeps its lease, or because
+    ///   the primary changed while the call waited for a ready successor.
     /// - [`Status::Timeout`], which says what the switchover is waiting for. If that is a long
-    ///   write, the request is withdrawn. Otherwise the switchover continues. An interruption
-    ///   always withdraws the request.
+    ///   write or a ready successor, the switchover does not happen later. Otherwise it continues.
+    ///   An interruption always withdraws the request.
     pub fn switchover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
-        let node = match to {
-            Some(node) => node.to_owned(),
-            None => {
-                let snapshot = self.admin.read()?;
-                choose_successor(self.admin.engine()?, &snapshot.table, group)?
-            }
-        };
+        self.switchover_with_progress(group, to, timeout, &|_| {})
+    }
+
+    /// Like [`Groups::switchover`]. While no successor is ready, repeatedly tells `on_wait` why.
+    ///
+    /// # Errors
+    /// See [`Groups::switchover`].
+    pub fn switchover_with_progress(
+        &self,
+        group: &str,
+        to: Option<&str>,
+        timeout: Duration,
+        on_wait: &dyn Fn(&str),
+    ) -> Result<String> {
+        let engine = self.admin.engine()?;
+        SwitchoverRequest { engine, group, to, is_forced: self.force, timeout, on_wait }.run(
+            || Ok(self.admin.read()?.table),
+            |node, timeout| self.attempt_switchover(group, node, timeout),
+        )
+    }
+
+    fn attempt_switchover(&self, group: &str, node: &str, timeout: Duration) -> Result<String> {
         let request =
-            ReplicationCommand::Switchover { group: group.to_owned(), node: node.clone() };
+            ReplicationCommand::Switchover { group: group.to_owned(), node: node.to_owned() };
         let result = self.execute(request).and_then(|_| {
-            self.wait_for_primary(group, timeout, |view| switchover_result(view, group, &node))
+            self.wait_for_primary(group, timeout, |view| switchover_result(view, group, node))
         });
         let is_interrupted = interrupt::is_interrupted();
-        let withdraw = || self.withdraw_switchover(group, &node, is_interrupted);
+        let withdraw = || self.withdraw_switchover(group, node, is_interrupted);
         if result.as_ref().is_err_and(|error| is_interrupted || error.status() == Status::Timeout)
             && let Err(error) = interrupt::uninterruptible(withdraw)
         {
@@ -363,27 +378,6 @@ impl Groups {
         let snapshot = self.admin.read()?;
         snapshot.groups(self.admin.engine()?, snapshot.table.groups.values())
     }
-}
-
-/// Returns a replica that can take over from the group's primary.
-pub(crate) fn choose_successor(
-    engine: &Engine,
-    table: &ReplicationTable,
-    group: &str,
-) -> Result<String> {
-    let row = table.group(group).ok_or_else(|| unknown_group_error(group, table))?;
-    let page = read_progress(engine, &[row.id])?;
-    let progress = page.group(row.id).ok_or_else(|| unknown_group_error(group, table))?;
-    let catch_up = |replica: &GroupReplica| CatchUp {
-        lag: progress.lag(row, &replica.node, page.clock).unwrap_or_default(),
-        position: progress.position(&replica.node).and_then(ReplicaPosition::log),
-    };
-    let Some((best, _)) = table.choose_successor(row, page.clock, catch_up) else {
-        let message =
-            format!("cannot switch over group {group}: no replica is in sync and available");
-        return Err(Error::new(Status::Unsafe, message));
-    };
-    Ok(best.node.clone())
 }
 
 /// Returns the result of a switchover to `node`; `None` while it is in progress. `view` must

@@ -7,11 +7,13 @@ pub(super) mod errors;
 mod groups;
 mod servers;
 mod shards;
+mod successor;
 
 pub use self::groups::Groups;
-pub(super) use self::groups::{choose_successor, switchover_result};
+pub(super) use self::groups::switchover_result;
 pub use self::servers::Servers;
 pub use self::shards::{BalanceMode, PlanScenario, PlannedChange, ShardPlan};
+pub(super) use self::successor::SwitchoverRequest;
 use super::core::outcome;
 use super::snapshot::{RoutingSnapshot, refresh_table};
 use crate::base::{Error, Result, Status, interrupt, thread};
@@ -97,7 +99,7 @@ impl Administrator {
                         ));
                     }
                 }
-                Err(error) if !matches!(error.status(), Status::Unavailable | Status::Timeout) => {
+                Err(error) if !is_outage(&error) => {
                     return Err(error);
                 }
                 Err(error) if deadline.remaining().is_zero() => {
@@ -111,6 +113,11 @@ impl Administrator {
             interval = (2 * interval).min(MAX_POLL_INTERVAL);
         }
     }
+}
+
+/// Returns whether a read has failed only because the cluster does not answer.
+fn is_outage(error: &Error) -> bool {
+    matches!(error.status(), Status::Unavailable | Status::Timeout)
 }
 
 /// Submits a command. See [`ReplicationOp::Command`] for `expected` and `force`.

@@ -19,8 +19,9 @@ use crate::net::DatagramSealer;
 use crate::node::peers::HostList;
 use crate::node::{LockOptions, Node};
 use crate::replication::{
-    CopyOutcome, CopyProgress, GroupConfig, GroupSpec, LogPosition, ReplicaHost, ReplicaPosition,
-    ReplicationMode, ReplicationOptions, ShardCopy, ShardHost, ShardRange, Shards, Upstream,
+    CopyOutcome, CopyProgress, GroupConfig, GroupSpec, HostReport, LogPosition, ReplicaHost,
+    ReplicaPosition, ReplicationMode, ReplicationOptions, ShardCopy, ShardHost, ShardRange, Shards,
+    Upstream,
 };
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
@@ -43,14 +44,15 @@ impl ReplicaHost for IdleHost {
         ReplicationMode::ALL.to_vec()
     }
 
-    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+    fn position(&self, group: &str) -> Result<HostReport> {
         Ok(self
             .0
             .lock()
             .unwrap()
             .get(group)
             .copied()
-            .map_or(ReplicaPosition::Empty, ReplicaPosition::At))
+            .map_or(ReplicaPosition::Empty, ReplicaPosition::At)
+            .into())
     }
     fn follow(&self, _: &str, _: Option<&Upstream>, _: u64) -> Result<()> {
         Ok(())

@@ -18,7 +18,7 @@ use crate::ledger::replication::{
     GroupSpec, LogPosition, ReplicaPosition, ReplicationMode, ReplicationTable,
 };
 use crate::node::{Gate, Node};
-use crate::replication::{ReplicaHost, ReplicaOptions, Upstream};
+use crate::replication::{HostReport, ReplicaHost, ReplicaOptions, Upstream};
 use crate::store::crash_disk::CrashDisk;
 
 const ZONES: usize = 3;
@@ -58,8 +58,8 @@ impl ReplicaHost for Group {
         vec![ReplicationMode::Async]
     }
 
-    fn position(&self, _: &str) -> Result<ReplicaPosition> {
-        Ok(lock(&self.end).map_or(ReplicaPosition::Empty, ReplicaPosition::At))
+    fn position(&self, _: &str) -> Result<HostReport> {
+        Ok(lock(&self.end).map_or(ReplicaPosition::Empty, ReplicaPosition::At).into())
     }
 
     fn follow(&self, _: &str, _: Option<&Upstream>, _: u64) -> Result<()> {

@@ -2,6 +2,7 @@
 //! variables.
 
 mod advice;
+mod applying;
 mod closing;
 mod evictions;
 mod exits;

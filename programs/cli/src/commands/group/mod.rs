@@ -69,17 +69,17 @@ pub enum Action {
     },
     /// Make another replica the primary, without losing a write
     ///
-    /// The primary waits for any long write, and until the successor has all of its log. For a new
-    /// group whose servers have data, --to names the first primary. Exit status 1: the switchover
-    /// failed or is still in progress; the error gives the reason.
+    /// The primary waits for any long write, and until the successor has all of its log and has
+    /// applied it. For a new group whose servers have data, --to names the first primary. Exit
+    /// status 1: the switchover failed or is still in progress; the error gives the reason.
     Switchover {
         /// Group name
         group: Id,
         /// The successor [default: an in-sync replica]
         #[arg(long, value_name = "NODE")]
         to: Option<Id>,
-        /// Proceed even if the cluster is too slow for the lease, or if another replica has a
-        /// better copy than the first primary
+        /// Proceed even if the successor needs long to apply its log, if the cluster is too slow
+        /// for the lease, or if another replica has a better copy than the first primary
         #[arg(long)]
         force: bool,
         /// Maximum time to wait for the new primary
@@ -226,7 +226,8 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
         Action::Alter { group, settings } => alter(group, &settings.0, groups, out),
         Action::Switchover { group, to, force, timeout } => {
             let groups = &client.groups().force(*force);
-            groups.switchover(group.as_str(), to.as_ref().map(Id::as_str), *timeout)?;
+            let (to, on_wait) = (to.as_ref().map(Id::as_str), |wait: &str| out.progress(wait));
+            groups.switchover_with_progress(group.as_str(), to, *timeout, &on_wait)?;
             print_primary(group.as_str(), groups, out)
         }
         Action::Failover { group, to, force, timeout } => {

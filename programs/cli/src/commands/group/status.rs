@@ -1,5 +1,7 @@
 //! `tenure group status`, and the descriptions of groups that other commands share.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tenure::base::suggestions;
 use tenure::replication::{
@@ -47,6 +49,9 @@ pub(super) fn print_list(groups: &[GroupStatus], out: &Output) -> Result<Exit> {
 fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     let rows: Vec<Value> = group.replicas.iter().map(row).collect();
     let mut columns = COLUMNS.to_vec();
+    if group.replicas.iter().any(|replica| replica.apply_lag.is_some()) {
+        columns.push("apply_lag");
+    }
     if group.settings.mode == ReplicationMode::Sync {
         columns.push("confirmation_time");
     }
@@ -100,7 +105,8 @@ fn row(replica: &ReplicaStatus) -> Value {
         "address": Some(&replica.address).filter(|address| !address.is_empty()),
         "state": replica.state.to_string(),
         "position": position(replica),
-        "lag": lag(replica),
+        "lag": replica.lag.map(seconds),
+        "apply_lag": replica.apply_lag.map(seconds),
         "offset_lag": replica.lag_offset,
         "confirmation_time": confirmation_ms.map(|ms| format!("{ms:.1} ms")),
     })
@@ -147,9 +153,8 @@ fn position(replica: &ReplicaStatus) -> String {
     }
 }
 
-/// Returns how long a replica has been behind its primary, if that is known.
-fn lag(replica: &ReplicaStatus) -> Option<String> {
-    replica.lag.map(|lag| format!("{:.1} s", lag.as_secs_f64()))
+fn seconds(lag: Duration) -> String {
+    format!("{:.1} s", lag.as_secs_f64())
 }
 
 /// Says so if the primary's lease predates a change of the lease TTL.
