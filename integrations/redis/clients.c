@@ -74,7 +74,11 @@ static bool is_not_shutdown(RedisModuleCtx* ctx, const char* line) {
   return strncmp(field(line, " cmd="), "shutdown ", strlen("shutdown ")) != 0;
 }
 
-static bool is_blocked(RedisModuleCtx* ctx, const char* line) { return has_flag(line, 'b'); }
+// The flags mark a client that is blocked, a subscriber, and a client that caches keys until the
+// server invalidates them. None of them sends a command whose failure would move it on.
+static bool is_waiting(RedisModuleCtx* ctx, const char* line) {
+  return has_flag(line, 'b') || has_flag(line, 'P') || has_flag(line, 't');
+}
 
 // `idle` counts whole seconds. The flag M marks the link to the primary.
 static bool is_active(RedisModuleCtx* ctx, const char* line) {
@@ -172,8 +176,8 @@ void clients_close_others(RedisModuleCtx* ctx) {
   shut_down(ctx, list_all(ctx), is_not_shutdown, SHUT_RDWR);
 }
 
-void clients_close_blocked(RedisModuleCtx* ctx) {
-  shut_down(ctx, list_all(ctx), is_blocked, SHUT_RDWR);
+void clients_close_waiting(RedisModuleCtx* ctx) {
+  shut_down(ctx, list_all(ctx), is_waiting, SHUT_RDWR);
 }
 
 // Redis counts the errors, and shows only each client's last command. SHUT_RD lets it send the

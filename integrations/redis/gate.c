@@ -65,7 +65,7 @@ static void end_long_waits(RedisModuleCtx* ctx) {
   if (!is_paused) waiting_since_us = now_us;
   if (now_us - waiting_since_us < PAUSE_PATIENCE_US) return;
   waiting_since_us = now_us;
-  clients_close_blocked(ctx);
+  clients_close_waiting(ctx);
 }
 
 void gate_renew_permit(RedisModuleCtx* ctx) {

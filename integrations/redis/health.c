@@ -7,6 +7,8 @@
 #define KEEP_ALIVE_CHANNEL "__tenure__:keep-alive"
 #define KEEP_ALIVE_INTERVAL_MS 1000
 #define LINK_TIMEOUT_S 3
+// Clients come and go at the limit, and the alert should not.
+#define REFUSAL_MEMORY_US 10000000
 
 static const tenure_replica* replica;
 static RedisModuleTimerID timer;
@@ -15,6 +17,8 @@ static const char* problem;
 // After a full resynchronization, the append-only file has the old data until it is rewritten. A
 // primary in that state would win the election after a power failure, and erase the newer copies.
 static bool has_stale_file;
+static long long rejected_connections;
+static uint64_t refusing_until_us;
 
 static const char* diagnose(RedisModuleCtx* ctx, RedisModuleServerInfoData* info) {
   // Under these two conditions, Redis rejects every write with MISCONF, but still serves reads.
@@ -43,6 +47,20 @@ void health_report(RedisModuleCtx* ctx, bool has_assigned_role) {
 
 const char* health_problem(void) { return problem; }
 
+bool health_refuses_clients(void) {
+  return RedisModule_MonotonicMicroseconds() < refusing_until_us;
+}
+
+// Replicas and writers keep the connections that they have, so nothing else shows a full server.
+static void look_for_refusals(RedisModuleCtx* ctx, uint64_t now_us) {
+  const long long previous = rejected_connections;
+  rejected_connections = server_info_number(ctx, "stats", "rejected_connections");
+  const long long connections = server_info_number(ctx, "clients", "connected_clients") +
+                                server_info_number(ctx, "replication", "connected_slaves");
+  const bool is_full = connections >= server_info_number(ctx, "clients", "maxclients");
+  if (is_full || rejected_connections > previous) refusing_until_us = now_us + REFUSAL_MEMORY_US;
+}
+
 void health_on_loading(uint64_t phase) {
   if (phase != REDISMODULE_SUBEVENT_LOADING_REPL_START) return;
   has_stale_file = true;
@@ -69,6 +87,7 @@ static void on_timer(RedisModuleCtx* ctx, void* unused) {
   const uint64_t now_us = RedisModule_MonotonicMicroseconds();
   const bool has_stalled = now_us - last_timer_us > 2 * KEEP_ALIVE_INTERVAL_MS * 1000;
   last_timer_us = now_us;
+  look_for_refusals(ctx, now_us);
   if (gate_may_replicate()) CALL(ctx, "PUBLISH", "!Acc", KEEP_ALIVE_CHANNEL, "");
   if (!server_is_primary(ctx) && !has_stalled)
     tenure_replica_report_link(*replica, is_link_up(ctx), NULL);
@@ -77,6 +96,7 @@ static void on_timer(RedisModuleCtx* ctx, void* unused) {
 
 void health_start(RedisModuleCtx* ctx, const tenure_replica* own_replica) {
   replica = own_replica;
+  rejected_connections = server_info_number(ctx, "stats", "rejected_connections");
   RedisModule_SubscribeToServerEvent(ctx, RedisModuleEvent_MasterLinkChange, on_link_change);
   timer = RedisModule_CreateTimer(ctx, KEEP_ALIVE_INTERVAL_MS, on_timer, NULL);
 }

@@ -62,6 +62,7 @@ static bool start_epoch(RedisModuleCtx* ctx, uint64_t epoch) {
 
 static void observe(RedisModuleCtx* ctx) {
   shared.position = position_read(ctx);
+  shared.position.refuses_clients = health_refuses_clients();
   if (assigned_role == ROLE_INHERITED && shared.position.epoch != 0) replicate_from(ctx, DETACHED);
   health_report(ctx, server_is_primary(ctx) == (assigned_role == ROLE_PRIMARY));
   if (gate_has_permit()) gate_look_for_writes(ctx);
@@ -145,7 +146,8 @@ static void wait_for_main_thread(bool changes_role) {
 static int32_t position(void* user, tenure_bytes group, tenure_position* out, tenure_error* err) {
   pthread_mutex_lock(&shared.mutex);
   wait_for_main_thread(false);
-  *out = shared.position;
+  // The struct of an older library is shorter.
+  memcpy(out, &shared.position, out->struct_size < sizeof *out ? out->struct_size : sizeof *out);
   if (shared.owes_resyncing) out->kind = TENURE_POSITION_KIND_RESYNCING;
   shared.owes_resyncing = false;
   pthread_mutex_unlock(&shared.mutex);

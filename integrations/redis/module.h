@@ -52,8 +52,8 @@ void clients_on_command(RedisModuleCommandFilterCtx* command);
 void clients_close_all(RedisModuleCtx* ctx);
 // Spares a client that has sent SHUTDOWN, which would conclude that the server has exited.
 void clients_close_others(RedisModuleCtx* ctx);
-// Closes the connections that are blocked, for example by a write pause.
-void clients_close_blocked(RedisModuleCtx* ctx);
+// Closes the connections that wait for the server: blocked clients, subscribers and caches.
+void clients_close_waiting(RedisModuleCtx* ctx);
 // Closes the connections whose writes this replica has rejected since the last call.
 void clients_close_writers(RedisModuleCtx* ctx);
 
@@ -91,6 +91,8 @@ void health_stop(RedisModuleCtx* ctx);
 void health_report(RedisModuleCtx* ctx, bool has_assigned_role);
 // Returns why the server cannot serve, or NULL.
 const char* health_problem(void);
+// Returns whether the server is at `maxclients`, or has recently turned a client away.
+bool health_refuses_clients(void);
 void health_on_loading(uint64_t phase);
 
 // host.c: Tenure's callbacks, and the server's role

@@ -91,7 +91,8 @@ tenure_position position_read(RedisModuleCtx* ctx) {
   // With `repl-diskless-load swapdb`, a partial resynchronization can follow a failed load.
   if (info_equals(info, "master_link_status", "up")) log_kind = TENURE_POSITION_KIND_AT;
   RedisModule_FreeServerInfo(ctx, info);
-  tenure_position position = {sizeof position, log_kind, log_epoch, offset};
+  tenure_position position = {
+      .struct_size = sizeof position, .kind = log_kind, .epoch = log_epoch, .offset = offset};
   if (log_epoch == 0)
     position.kind = server_has_keys(ctx) ? TENURE_POSITION_KIND_AT : TENURE_POSITION_KIND_EMPTY;
   return position;

@@ -85,6 +85,45 @@ def test_switchover_disconnects_the_idle_and_the_blocked_clients(start_group):
                 connection.read_response()
 
 
+def test_primary_without_a_lease_disconnects_the_clients_that_only_listen(start_group):
+    group = start_group(failsafe=False)
+    primary = group.write("SET", "k", "v")
+    commands = ["SUBSCRIBE news", "PSUBSCRIBE n*", "SSUBSCRIBE news", "CLIENT TRACKING on", "GET k"]
+    with group.managers_down(), contextlib.ExitStack() as stack:
+        # The end of the lease itself may disconnect every client.
+        wait_for(lambda: group.info(primary, "tenure")["tenure_writable"] == "0", "the lapse")
+        clients = [stack.enter_context(connect(group.address(primary), LIMIT)) for _ in commands]
+        for client, command in zip(clients, commands, strict=True):
+            client.send_command(*command.split())
+        *listeners, reader = clients
+        for listener in listeners:
+            with pytest.raises(redis.ConnectionError):
+                [listener.read_response() for _ in ("the reply", "a message")]
+        reader.send_command("PING")
+        assert [reader.read_response(), reader.read_response()] == ["v", "PONG"]
+
+
+def test_primary_at_its_limit_of_clients_is_reported_and_kept(start_group):
+    group = start_group()
+    primary = group.write("SET", "k", "v")
+
+    def problems():
+        return [problem["code"] for problem in group.status()["problems"]]
+
+    assert "refusing_clients" not in problems()
+    with connect(group.address(primary), LIMIT) as client:
+
+        def set_limit(limit):
+            client.send_command("CONFIG", "SET", "maxclients", limit)
+            assert client.read_response() == "OK"
+
+        set_limit(3)
+        wait_for(lambda: "refusing_clients" in problems(), "the problem")
+        set_limit(100)
+        wait_for(lambda: "refusing_clients" not in problems(), "the end of the problem")
+    assert group.write("SET", "k", "later") == primary
+
+
 @pytest.mark.parametrize(
     "commands",
     [["SET k v"], ["MULTI", "SET k v", "EXEC"], ["EVAL redis.call('SET','k','v') 0"]],

@@ -74,7 +74,8 @@ def test_programs_build_from_the_packages_without_python(debian_root):
     assert shell(debian_root, "cc program.c $(pkg-config --cflags --libs tenure); ./a.out")
     assert shell(debian_root, "tenure version").startswith(f"tenure {VERSION} ")
     assert shell(debian_root, "tenure-sql version").startswith(f"tenure-sql {VERSION} ")
-    units = "cd /lib/systemd/system; ls tenure@.service {tenure@,redis-server}.service.d/*.conf"
+    drop_ins = "{tenure@,redis-server,valkey-server}.service.d/*.conf"
+    units = f"cd /lib/systemd/system; ls tenure@.service {drop_ins}"
     shell(debian_root, f"bash -c '{units}'")
     module = "/usr/lib/x86_64-linux-gnu/tenure/tenure_redis.so"
     assert "linux-gnu/libtenure.so" in shell(debian_root, f"test -x {module}; ldd {module}")
