@@ -5,9 +5,10 @@
 //!   of its own. If the link is idle, the submitting thread sends it.
 //! - A thread that would sleep until the response arrives takes a *loan* of the connection's input:
 //!   it waits for the socket, in place of the link's thread, and reads the response itself.
-//! - Whoever has read a plain answer to lock requests completes them. Any other attempt is handed
-//!   to a task on the link's thread, as is one that is overdue. That task retries and hedges; see
-//!   [`super::dispatch`]. Events are also handled only there.
+//! - If a response only says that locks were granted, busy, released or not held, the thread that
+//!   has read it completes the batch. After any other response, or if the response is overdue, the
+//!   attempt is handed to a task on the link's thread. That task retries and hedges; see
+//!   [`super::dispatch`]. Events are also handled only on the link's thread.
 //!
 //! # No request waits for another thread's loan
 //!

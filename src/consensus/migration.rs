@@ -91,7 +91,8 @@ impl Migration {
     /// # Errors
     /// [`Status::DataVersion`] if this release cannot use the directory, or any storage error.
     pub fn plan(view: &Arc<dyn Disk>, disk_id: u128) -> Result<Option<Migration>> {
-        // A member of a release that has this module has already started here, and no other since.
+        // Every release above the first level examines a directory before it uses it. If such a
+        // release was the last to use this one, and is not newer than ours, nothing is left to do.
         let last_level = RedbState::last_level(view.as_ref());
         if last_level.is_some_and(|at| at > FeatureLevel::FIRST && at <= FeatureLevel::supported())
         {

@@ -281,7 +281,7 @@ pub struct PermitCounters<P: Platform = NativePlatform> {
     /// Bitwise complement of the smallest *margin* of any write that was confirmed. A
     /// write's margin is the time that was left until its completion deadline, in BOOTTIME
     /// nanoseconds. Storing the complement lets zeroed memory mean "no sample yet".
-    pub closest: P::U64,
+    pub min_margin_complement: P::U64,
 }
 
 /// One thread's counters for one gate. [`GateCell::phase`] selects the set for new permits, and
@@ -343,7 +343,7 @@ impl<P: Platform> Default for PermitCounters<P> {
             entered: P::U64::new(0),
             left: P::U64::new(0),
             left_remote: P::U64::new(0),
-            closest: P::U64::new(0),
+            min_margin_complement: P::U64::new(0),
         }
     }
 }

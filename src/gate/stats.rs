@@ -166,7 +166,8 @@ pub(super) fn permits(cell: GateRef) -> u64 {
 
 /// Returns the smallest deadline margin of any sampled write, in nanoseconds.
 pub(super) fn min_margin(cell: GateRef) -> Option<u64> {
-    counters(cell).map(|c| c.closest.load(Relaxed)).max().filter(|c| *c != 0).map(|c| !c)
+    let complements = counters(cell).map(|c| c.min_margin_complement.load(Relaxed));
+    complements.max().filter(|complement| *complement != 0).map(|complement| !complement)
 }
 
 pub(super) fn rejections(cell: GateRef) -> RejectionCounts {

@@ -267,8 +267,9 @@ fn margin(fields: &GateCell, permit: &RawPermit) -> Option<u64> {
 /// Concurrent updates can lose a sample, which is acceptable for a statistic.
 #[inline(always)]
 fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
-    if let Some(closeness) = margin.map(|m| !m).filter(|c| *c > counters.closest.load(Relaxed)) {
-        counters.closest.store(closeness, Relaxed);
+    let recorded = &counters.min_margin_complement;
+    if let Some(complement) = margin.map(|m| !m).filter(|c| *c > recorded.load(Relaxed)) {
+        recorded.store(complement, Relaxed);
     }
 }
 

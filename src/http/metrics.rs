@@ -14,7 +14,7 @@ use crate::base::histogram::DurationSummary;
 use crate::base::platform;
 use crate::gate::{DenialReason, GatePhase};
 use crate::node::gate::group_of_gate;
-use crate::node::reports::reported::{ReportedGate, ReportedNode, ReportedStatus};
+use crate::node::reports::parsed_report::{ReportedGate, ReportedNode, ReportedStatus};
 use crate::node::{ClusterRole, EngineKind, LossReason, Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::status;

@@ -88,13 +88,11 @@ pub trait Component: Send {
     }
 
     /// Returns the feature level that a member needs to answer the query correctly. An older member
-    /// rejects the query instead of ignoring its new fields.
-    fn query_level(_query: &Self::Query) -> FeatureLevel
+    /// rejects the query instead of ignoring its new fields. Match without a wildcard, so that a
+    /// new query must state its level.
+    fn query_level(query: &Self::Query) -> FeatureLevel
     where
-        Self: Sized,
-    {
-        FeatureLevel::FIRST
-    }
+        Self: Sized;
 
     /// Returns the lock that the requesting session must hold for this operation. The ledger checks
     /// the lock and passes the result in the context.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::delivery::HostDelivery;
 use super::denials::DenialLog;
 use super::event::Event;
-use super::reports::history::EventHistory;
+use super::reports::recent_events::EventHistory;
 use super::stores::SessionSecretStore;
 use super::subsystems::SubsystemRegistry;
 use super::wake::WakeSignal;

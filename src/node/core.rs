@@ -18,7 +18,7 @@ use super::keeper::SessionTimers;
 #[cfg(feature = "cluster")]
 use super::peers::NodePeers;
 #[cfg(feature = "cluster")]
-use super::reports::report;
+use super::reports::node_report;
 #[cfg(feature = "cluster")]
 use super::rpc::{self, NodeCall};
 use super::session::{Session, SessionObserver, SessionState, Takeover};
@@ -324,7 +324,7 @@ impl EventSink for NodeEventSink {
                 let uptime = self.connected_at.get().map(|at| LocalTime::now(clock) - *at);
                 // A member that starts applies old entries again, and has logged those before.
                 if Some(Duration::from_millis(age_ms)) <= uptime {
-                    super::reports::ledger_history::log(&entry);
+                    super::reports::ledger_event_text::log(&entry);
                 }
             }
             // A local request receives these outcomes through its own completion callback.
@@ -403,7 +403,7 @@ impl EventSink for NodeEventSink {
         let starting = || Error::new(Status::Unavailable, "the node is starting");
         let core = self.core.get().and_then(Weak::upgrade).ok_or_else(starting)?;
         match rpc::decode(payload)? {
-            NodeCall::Report => report::handle_call(&core, origin),
+            NodeCall::Report => node_report::handle_call(&core, origin),
             NodeCall::Processes(sessions) => {
                 super::reports::processes::handle_call(&core.context, origin, &sessions)
             }

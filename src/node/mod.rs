@@ -109,12 +109,12 @@ pub use readiness::NotReady;
 #[cfg(feature = "cluster")]
 pub use reports::cluster_status::{ClusterRole, ClusterStatus, LogStatus, PendingStatus};
 pub use reports::gate_leases::{GateLease, LeaseState};
-pub use reports::history::{EventLevel, EventScope, RecentEvent};
 pub use reports::ledger_events;
 #[cfg(feature = "cluster")]
 pub use reports::ledger_leases::LedgerLease;
 #[cfg(feature = "cluster")]
-pub use reports::report::{NodeMetrics, NodeReport, ProcessInfo};
+pub use reports::node_report::{NodeMetrics, NodeReport, ProcessInfo};
+pub use reports::recent_events::{EventLevel, EventScope, RecentEvent};
 pub use reports::status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
 pub use session::{AcquireId, Election, Grant, LOSSES_MAX, Leader, Leadership, Session};
 pub use subsystems::{REPLICAS_RESERVE, SESSIONS_RESERVE};
@@ -139,7 +139,7 @@ use self::exit_watch::ExitWatch;
 #[cfg(feature = "cluster")]
 use self::peers::{GossipSettings, NodePeers};
 #[cfg(feature = "cluster")]
-use self::reports::report::OperationsState;
+use self::reports::node_report::OperationsState;
 #[cfg(feature = "cluster")]
 use self::server_links::ServerLinks;
 use self::stores::{MachineGenerationStore, TakeOverPolicy};

@@ -359,7 +359,7 @@ fn failsafe_problem(table: &ReplicationTable, group: &GroupRow, primary: &str) -
         return Some(ProblemCode::FailsafeInUse.with(message));
     }
     let (listening, others): (Vec<_>, Vec<_>) =
-        group.members().into_iter().partition(|node| table.endpoint(node).is_some());
+        group.replica_names().into_iter().partition(|node| table.endpoint(node).is_some());
     if listening.is_empty() {
         return None;
     }

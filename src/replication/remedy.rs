@@ -145,7 +145,7 @@ pub(super) fn why_no_primary(
         if let Some(wait) = progress.events.waits.longest(now) {
             problem = problem.and(wait);
         }
-        let mut failed = group.members();
+        let mut failed = group.replica_names();
         failed.retain(|node| group.has_failed(node));
         if failed.is_empty() {
             return problem;

@@ -805,7 +805,7 @@ impl TableView<'_> {
         RangeStatus {
             shards,
             group: group.map(|group| group.name.clone()),
-            replicas: group.map(GroupRow::members).unwrap_or_default(),
+            replicas: group.map(GroupRow::replica_names).unwrap_or_default(),
             primary: primary.map(|primary| primary.node.clone()),
             epoch: primary.map(|primary| primary.epoch.0),
             address: group

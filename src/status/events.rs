@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::ledger::HistoryRange;
-use crate::node::reports::reported::ReportedNode;
+use crate::node::reports::parsed_report::ReportedNode;
 use crate::node::{EngineKind, EventLevel, EventScope, Node};
 use crate::status::LedgerEvent;
 

@@ -11,7 +11,7 @@ use super::alerts::AlertLevel;
 use super::view::{GateRow, ObservedPhase, PhaseReason};
 use crate::gate::GatePhase;
 use crate::node::gate::group_of_gate;
-use crate::node::reports::reported::ReportedGate;
+use crate::node::reports::parsed_report::ReportedGate;
 use crate::node::{LeaseState, LedgerLease};
 
 /// Converts a gate that `node` has reported.

@@ -191,7 +191,7 @@ impl Node {
         let groups = listed.iter().map(|group| GroupOverview {
             name: group.name.clone(),
             primary: view.primaries.get(&group.name).map(|primary| primary.node.clone()),
-            replicas: group.members(),
+            replicas: group.replica_names(),
             shards: table.owned(group.id),
         });
         let shards = table.settings.shards;

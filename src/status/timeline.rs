@@ -15,7 +15,7 @@ use crate::engine::LedgerReader;
 use crate::ledger::replication::GroupCounts;
 use crate::ledger::{HistoryEntry, HistoryKind, HistoryQuery, TIMELINES_MAX};
 use crate::node::EventLevel;
-use crate::node::reports::ledger_history::{describe_lapse, describe_loss};
+use crate::node::reports::ledger_event_text::{describe_lapse, describe_loss};
 use crate::replication::GroupStatus;
 
 const RESUMED: &str = "lease acquired again";

@@ -41,8 +41,9 @@ use crate::base::codec;
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{FeatureLevel, Key, SessionId};
 
-/// The first level at which checkpoints, scheduled runs and the records of schedules are charged.
-pub(in crate::ledger) const FULL_ACCOUNTS: FeatureLevel = FeatureLevel(3);
+/// The first feature level at which checkpoints, scheduled runs and the records of schedules count
+/// against a client's quota.
+pub(in crate::ledger) const FULL_QUOTAS_LEVEL: FeatureLevel = FeatureLevel(3);
 /// Stands for the members and the anonymous clients. No client has this name.
 const NOBODY: &str = "";
 

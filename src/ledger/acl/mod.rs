@@ -32,7 +32,7 @@ mod table;
 mod tests;
 
 pub use charges::Resource;
-pub(super) use charges::{Amounts, FULL_ACCOUNTS, Item};
+pub(super) use charges::{Amounts, FULL_QUOTAS_LEVEL, Item};
 pub(crate) use groups::missing_serve;
 pub use op::{AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientKind, ClientOp};
 pub(crate) use quotas::{Demand, check_quota_of, quota_of};

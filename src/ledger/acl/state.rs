@@ -11,7 +11,7 @@ use super::super::cost::ENTRY_BUDGET;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
-use super::charges::{Charge, Charges, FULL_ACCOUNTS, Item};
+use super::charges::{Charge, Charges, FULL_QUOTAS_LEVEL, Item};
 use super::op::{AclOp, AclOutcome, AclQuery, AclQueryResult};
 use super::table::{AclTable, DEFAULT_QUOTA_PERCENT};
 
@@ -54,7 +54,7 @@ impl Acl {
     pub(super) fn quota(&self, client: &str, level: FeatureLevel) -> u32 {
         if !self.table.is_empty() {
             self.table.quota(client)
-        } else if level >= FULL_ACCOUNTS {
+        } else if level >= FULL_QUOTAS_LEVEL {
             self.default.as_ref().unwrap_or(&self.table).quota(client)
         } else {
             DEFAULT_QUOTA_PERCENT
@@ -112,6 +112,12 @@ impl Component for Acl {
             AclOp::SetDefault(text) => self.default = Some(parse_stored(text)),
         }
         Ok(AclOutcome::Set)
+    }
+
+    fn query_level(query: &AclQuery) -> FeatureLevel {
+        match query {
+            AclQuery::Text | AclQuery::Usage(_) => FeatureLevel::FIRST,
+        }
     }
 
     fn query(&self, query: &AclQuery, cx: &QueryContext<'_>) -> AclQueryResult {

@@ -520,7 +520,17 @@ impl Component for CatalogState {
     }
 
     fn query_level(query: &CatalogQuery) -> FeatureLevel {
-        if matches!(query, CatalogQuery::Reload(_)) { FeatureLevel(4) } else { FeatureLevel::FIRST }
+        match query {
+            CatalogQuery::Batches(_)
+            | CatalogQuery::Objects(_)
+            | CatalogQuery::Kinds
+            | CatalogQuery::PendingHosts { .. }
+            | CatalogQuery::Hosts
+            | CatalogQuery::Changes(_)
+            | CatalogQuery::Position
+            | CatalogQuery::Checkers => FeatureLevel::FIRST,
+            CatalogQuery::Reload(_) => FeatureLevel(4),
+        }
     }
 
     fn is_idempotent(_: &CatalogOp) -> bool {

@@ -232,6 +232,11 @@ impl Component for Claims {
         Ok(ClaimOutcome::Claimed { token })
     }
 
+    fn query_level(query: &ClaimQuery) -> FeatureLevel {
+        let ClaimQuery { prefix: _, limit: _, after: _ } = query;
+        FeatureLevel::FIRST
+    }
+
     fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> ClaimPage {
         let range = KeyRange::prefix(&query.prefix).after(query.after.as_ref());
         ClaimPage { claims: self.infos(&range, page_rows(query.limit), cx.now) }

@@ -15,7 +15,7 @@ use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
 use super::op::{CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult};
 use crate::base::tagged::{self, Decode, Encode};
-use crate::base::{Key, Result, SessionId, Token};
+use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
 
 /// Maximum number of registered campaigns.
 pub(in crate::ledger) const CAMPAIGNS_MAX: u64 = 16_384;
@@ -237,6 +237,12 @@ impl Component for GateCampaigns {
                 GateOutcome::Done
             }
         })
+    }
+
+    fn query_level(query: &GateQuery) -> FeatureLevel {
+        match query {
+            GateQuery::Leases { .. } | GateQuery::Record(_) => FeatureLevel::FIRST,
+        }
     }
 
     fn query(&self, query: &GateQuery, _: &QueryContext<'_>) -> GateQueryResult {

@@ -20,7 +20,7 @@ use super::op::{
 };
 use super::{GOSSIP_ADDRESS_MAX, GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY};
 use crate::base::tagged::{Decode, Encode};
-use crate::base::{Result, SessionId};
+use crate::base::{FeatureLevel, Result, SessionId};
 
 /// Maximum number of rows in a page or a snapshot part. A full page fits into one client message.
 pub(super) const PAGE_ROWS: usize = 512;
@@ -157,6 +157,11 @@ impl Component for GossipRegistry {
             _ = self.update_keys(|keys| keys.change(&GossipKeyOp::Rotate(secret), now));
         }
         Ok(GossipOutcome::Joined)
+    }
+
+    fn query_level(query: &GossipQuery) -> FeatureLevel {
+        let GossipQuery { after: _ } = query;
+        FeatureLevel::FIRST
     }
 
     fn query(&self, query: &GossipQuery, cx: &QueryContext<'_>) -> GossipPage {

@@ -14,7 +14,7 @@ use super::entry::{
 use super::retention::{GroupTopic, HistoryStream, RetainedEntries};
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::truncated;
-use crate::base::{LedgerTime, Result};
+use crate::base::{FeatureLevel, LedgerTime, Result};
 
 /// Notes are truncated to this many bytes.
 pub(super) const NOTE_BYTES: usize = 512;
@@ -189,6 +189,12 @@ impl Component for History {
             ..HistoryEvent::new(kind, None)
         });
         Ok(HistoryOutcome::Recorded)
+    }
+
+    fn query_level(query: &HistoryQuery) -> FeatureLevel {
+        match query {
+            HistoryQuery::Range(_) | HistoryQuery::Timelines(_) => FeatureLevel::FIRST,
+        }
     }
 
     fn query(&self, query: &HistoryQuery, _: &QueryContext<'_>) -> HistoryPage {

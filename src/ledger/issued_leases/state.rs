@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::tagged::{Decode, Encode};
-use crate::base::{Key, Result, Token};
+use crate::base::{FeatureLevel, Key, Result, Token};
 
 use super::super::acl::Item;
 use super::super::bounds::check_node_name;
@@ -231,6 +231,11 @@ impl Component for IssuedLeases {
                 }
             }
         }
+    }
+
+    fn query_level(query: &IssuedLeaseQuery) -> FeatureLevel {
+        let IssuedLeaseQuery { prefix: _, limit: _, after: _ } = query;
+        FeatureLevel::FIRST
     }
 
     fn query(&self, query: &IssuedLeaseQuery, cx: &QueryContext<'_>) -> IssuedLeasePage {

@@ -345,7 +345,7 @@ impl LockTable {
         let is_successor = |&waiter: &u32| {
             let (r, owner) = (&self.records[waiter], self.owner(cx.sessions, waiter));
             !r.is(GROUP)
-                && cx.now < r.ttl_start_or_deadline
+                && cx.now < r.wait_deadline()
                 && owner.is_alive(cx.now)
                 && owner.details.name == to
                 && cx.eligibility(key, owner.id) != Eligibility::Excluded

@@ -148,7 +148,7 @@ impl LockTable {
             }
             let r = &self.records[head];
             debug_assert!(r.is(GROUP), "a multi-key request has a ticket in each queue");
-            if r.ttl_start_or_deadline <= cx.now {
+            if r.wait_deadline() <= cx.now {
                 return self.abort_group(cx, first, WaitAbortReason::Timeout);
             }
             if delayed || !self.is_compatible(entry, r.kind(), r.amount()) {

@@ -154,7 +154,7 @@ impl LockTable {
         }
         for record in self.waiters(entry) {
             let (r, owner) = (&self.records[record], self.owner(sessions, record));
-            if owner.is_alive(now) && now < r.ttl_start_or_deadline {
+            if owner.is_alive(now) && now < r.wait_deadline() {
                 waiters.push(WaiterView {
                     session: owner.id,
                     name: owner.details.name.clone(),

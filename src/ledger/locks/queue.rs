@@ -433,7 +433,7 @@ impl LockTable {
             let session = self.owner(cx.sessions, first).id;
             let alive = cx.sessions.check_expiry(session, now);
             let r = &self.records[first];
-            let timed_out = r.ttl_start_or_deadline <= now;
+            let timed_out = r.wait_deadline() <= now;
             let is_free = delay_until <= now && self.is_compatible(entry, r.kind(), r.amount());
             if alive && !timed_out && !is_free {
                 return;
@@ -473,7 +473,7 @@ impl LockTable {
             }
             inspected += 1;
             let (next, timed_out) =
-                (self.records[waiter].next(), self.records[waiter].ttl_start_or_deadline <= now);
+                (self.records[waiter].next(), self.records[waiter].wait_deadline() <= now);
             let session = self.owner(cx.sessions, waiter).id;
             let alive = cx.sessions.check_expiry(session, now);
             match cx.eligibility(&key, session) {

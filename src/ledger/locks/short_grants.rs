@@ -46,7 +46,7 @@ impl LockTable {
         if r.ttl < owner.ttl {
             owner.min_ttl = owner.min_ttl.min(r.ttl);
             let class = self.index.classes.entry((r.owner, r.ttl)).or_default();
-            let (member, first) = ((r.ttl_start_or_deadline, r.id, record), class.first().copied());
+            let (member, first) = ((r.ttl_start(), r.id, record), class.first().copied());
             class.insert(member);
             if let Some((_, _, displaced)) = first.filter(|first| member < *first) {
                 self.reschedule(cx, displaced);
@@ -66,7 +66,7 @@ impl LockTable {
     #[inline(never)]
     fn leave_class(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
-        let (name, member) = ((r.owner, r.ttl), (r.ttl_start_or_deadline, r.id, record));
+        let (name, member) = ((r.owner, r.ttl), (r.ttl_start(), r.id, record));
         let Some(class) = self.index.classes.get_mut(&name) else { return };
         class.remove(&member);
         match class.first().copied() {
@@ -93,7 +93,7 @@ impl LockTable {
     fn reschedule(&mut self, cx: &mut OpContext<'_>, record: u32) {
         let r = &self.records[record];
         let from = if r.is(MANUAL) {
-            Some(r.ttl_start_or_deadline)
+            Some(r.ttl_start())
         } else {
             let first = self.index.classes.get(&(r.owner, r.ttl)).and_then(|class| class.first());
             let own = first.filter(|first| first.2 == record);
@@ -118,7 +118,7 @@ impl LockTable {
     fn first_expired(&self, session: &Session, now: u64) -> Option<u32> {
         let expiry = |(record, _)| {
             let r = &self.records[record];
-            let from = r.ttl_start_or_deadline.max(session.last_renewal());
+            let from = r.ttl_start().max(session.last_renewal());
             let at = from + u64::from(r.ttl) + ROUNDING_MARGIN_MS;
             (self.timer(ExpiryTarget::Record(record), at), record)
         };

@@ -101,7 +101,8 @@ impl<T> IndexMut<u32> for Slab<T> {
 pub(crate) struct LockRecord {
     /// The grant's token or the waiter's ticket; 0 if the slot is vacant.
     pub(crate) id: u64,
-    /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
+    /// [`LockRecord::ttl_start`] for a grant, and [`LockRecord::wait_deadline`] for a waiter. A
+    /// record needs only one of them, so they share a field to keep it within its cache line.
     pub(crate) ttl_start_or_deadline: u64,
     pub(crate) req: u64,
     /// When the record's timer fires; 0 if there is no timer.
@@ -280,6 +281,18 @@ impl LockRecord {
 
     pub(crate) fn meta(&self) -> &[u8] {
         self.details.as_ref().map_or(&[], |r| &r.meta)
+    }
+
+    /// For a grant: returns the time from which its TTL is measured.
+    #[inline(always)]
+    pub(crate) fn ttl_start(&self) -> u64 {
+        self.ttl_start_or_deadline
+    }
+
+    /// For a waiter: returns the time at which it gives up.
+    #[inline(always)]
+    pub(crate) fn wait_deadline(&self) -> u64 {
+        self.ttl_start_or_deadline
     }
 
     /// Returns when the record was granted or queued.

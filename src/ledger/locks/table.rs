@@ -89,11 +89,7 @@ impl LockTable {
         let SessionLiveness::Renewed(renewed) = owner.liveness else {
             return (owner.liveness.terminated_at(), owner.liveness.loss_reason());
         };
-        let from = if r.is(MANUAL) {
-            r.ttl_start_or_deadline
-        } else {
-            r.ttl_start_or_deadline.max(renewed)
-        };
+        let from = if r.is(MANUAL) { r.ttl_start() } else { r.ttl_start().max(renewed) };
         let own = from + u64::from(r.ttl) + ROUNDING_MARGIN_MS;
         let (at, reason) = if own < owner.deadline() {
             (own, TerminationReason::Expired)

@@ -159,7 +159,8 @@ impl TableChange<'_> {
             self.spend(cost::group(&group));
             self.record_health(&group, &node, was_healthy);
         }
-        // A watch may have read any version of the row since, so there is none to compare with.
+        // Notify the watches even if the topology equals that in `recorded`. The row may have
+        // changed and changed back, and a watch may have read it in between.
         if unsettled.has_moved || unsettled.recorded.is_some() {
             self.notify_watches(&group.name);
         }

@@ -263,7 +263,7 @@ impl TableChange<'_> {
         let mut hosts = table.replica_hosts(&group.name);
         topics.extend(hosts.by_ref().take(NOTIFIED_HOSTS_MAX).cloned());
         if hosts.next().is_some() {
-            topics.extend(group.members());
+            topics.extend(group.replica_names());
         }
     }
 
@@ -858,6 +858,17 @@ impl Component for ReplicationState {
         );
         effects.apply(cx);
         result.map(|outcome| outcome.unwrap_or_else(ReplicationOutcome::Rejected))
+    }
+
+    fn query_level(query: &ReplicationQuery) -> FeatureLevel {
+        match query {
+            ReplicationQuery::Page(_)
+            | ReplicationQuery::Changes(_)
+            | ReplicationQuery::Revision
+            | ReplicationQuery::Progress(_)
+            | ReplicationQuery::Scope(_)
+            | ReplicationQuery::Topologies(_) => FeatureLevel::FIRST,
+        }
     }
 
     fn query(&self, query: &ReplicationQuery, cx: &QueryContext<'_>) -> ReplicationQueryResult {

@@ -7,7 +7,7 @@ use crate::base::text::truncated;
 use crate::base::{Key, Token};
 use crate::ledger::Decision;
 
-use super::super::acl::{FULL_ACCOUNTS, Item};
+use super::super::acl::{FULL_QUOTAS_LEVEL, Item};
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
 use super::super::history::{HistoryEvent, HistoryKind};
@@ -500,7 +500,7 @@ impl OrchestratorState {
         };
         let bytes = run.definition_bytes();
         self.definition_bytes += bytes;
-        if cx.common.level >= FULL_ACCOUNTS {
+        if cx.common.level >= FULL_QUOTAS_LEVEL {
             cx.charge_payer(&Item::Schedule(schedule.to_owned()), Item::Run(id), bytes);
         }
         self.run_index.insert(&run);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::base::{FeatureLevel, Key, Result, SessionId};
 
-use super::super::acl::FULL_ACCOUNTS;
+use super::super::acl::FULL_QUOTAS_LEVEL;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::locks::LockChange;
 use super::super::recovery::Recovery;
@@ -70,7 +70,7 @@ impl Component for OrchestratorState {
         }
         let mut amounts = self.amounts(op);
         amounts.extend(session_amounts(op, cx.session));
-        if cx.common.level >= FULL_ACCOUNTS
+        if cx.common.level >= FULL_QUOTAS_LEVEL
             && let Some((item, bytes)) = self.checkpoint_amount(op)
         {
             if !cx.limit_allows(&item, bytes) {
@@ -79,7 +79,7 @@ impl Component for OrchestratorState {
             amounts.insert(item, bytes);
         }
         cx.check_quota(&amounts)?;
-        let listings = self.accepted_listings(op).filter(|_| cx.common.level >= FULL_ACCOUNTS);
+        let listings = self.accepted_listings(op).filter(|_| cx.common.level >= FULL_QUOTAS_LEVEL);
         let outcome = self.execute(op, cx);
         // A listing that is ignored must not replace the charge for the one that stays.
         let is_ignored = listings.is_some() && listings == self.accepted_listings(op);
@@ -90,6 +90,21 @@ impl Component for OrchestratorState {
             self.start_backlog(cx);
         }
         Ok(outcome)
+    }
+
+    fn query_level(query: &OrchQuery) -> FeatureLevel {
+        match query {
+            OrchQuery::Schedule(_)
+            | OrchQuery::Schedules { .. }
+            | OrchQuery::History { .. }
+            | OrchQuery::Run(_)
+            | OrchQuery::Runs { .. }
+            | OrchQuery::Status(_)
+            | OrchQuery::Changes(..)
+            | OrchQuery::Worker(_)
+            | OrchQuery::Unschedulable(_)
+            | OrchQuery::LongestRuns { .. } => FeatureLevel::FIRST,
+        }
     }
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {

@@ -1,7 +1,7 @@
 //! Computes what each operation of the orchestrator (the job scheduler) charges against the
 //! caller's quota.
 
-use super::super::acl::{Amounts, FULL_ACCOUNTS, Item, Resource};
+use super::super::acl::{Amounts, FULL_QUOTAS_LEVEL, Item, Resource};
 use super::super::component::ComponentContext;
 use super::failures::written_sizes;
 use super::op::{OrchOp, OrchOutcome};
@@ -28,7 +28,7 @@ impl ScheduleEntry {
 impl OrchestratorState {
     /// Updates the charge for a schedule's records, which the schedule's payer bears.
     pub(super) fn charge_records(&self, id: &str, cx: &mut ComponentContext<'_>) {
-        if cx.common.level >= FULL_ACCOUNTS {
+        if cx.common.level >= FULL_QUOTAS_LEVEL {
             let bytes = self.schedules.get(id).map_or(0, ScheduleEntry::record_bytes);
             let records = Item::ScheduleRecords(id.to_owned());
             cx.charge_payer(&Item::Schedule(id.to_owned()), records, bytes);
@@ -49,7 +49,7 @@ impl OrchestratorState {
         cx: &ComponentContext<'_>,
     ) -> bool {
         let (id, more) = (&entry.definition.id, (count * TARGET_BYTES) as u64);
-        cx.common.level < FULL_ACCOUNTS
+        cx.common.level < FULL_QUOTAS_LEVEL
             || count == 0
             || (cx.payer_has_room(&Item::Schedule(id.clone()), Resource::RecordBytes, more)
                 && cx.limit_allows(&Item::ScheduleRecords(id.clone()), entry.record_bytes() + more))
@@ -58,7 +58,7 @@ impl OrchestratorState {
     /// Returns whether the quota of a schedule's payer allows a run for a tick. One run is always
     /// allowed, so that definitions which fill the quota still run.
     pub(super) fn has_room_for_run(entry: &ScheduleEntry, cx: &ComponentContext<'_>) -> bool {
-        cx.common.level < FULL_ACCOUNTS || entry.active.is_empty() || {
+        cx.common.level < FULL_QUOTAS_LEVEL || entry.active.is_empty() || {
             let schedule = Item::Schedule(entry.definition.id.clone());
             cx.payer_has_room(&schedule, Resource::ScheduleBytes, encoded_size(&entry.definition))
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::ledger_history;
+use super::ledger_event_text;
 use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::{CollectTree, Result, json};
@@ -135,7 +135,7 @@ pub struct LedgerEvent {
 
 impl From<HistoryEntry> for LedgerEvent {
     fn from(entry: HistoryEntry) -> LedgerEvent {
-        let (level, text) = ledger_history::describe(&entry);
+        let (level, text) = ledger_event_text::describe(&entry);
         let event = entry.event;
         let name = event.name.as_ref().map(|name| name.as_bytes());
         LedgerEvent {

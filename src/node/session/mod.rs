@@ -380,7 +380,8 @@ impl Session {
         self.check_not_closed().err().filter(|_| is_gone).unwrap_or_else(|| unexpected(outcome))
     }
 
-    /// Executes an operation that overwrites something, after all earlier ones of its target.
+    /// Executes an operation that replaces a value, such as a grant's deadline. It is sent only
+    /// once this session's earlier operations on that value have ended, or can no longer apply.
     ///
     /// # Errors
     /// Those of the engine.

@@ -40,7 +40,8 @@ struct Declared {
 #[derive(Default)]
 pub(super) struct Declarations {
     unwritten: BTreeMap<String, Schedule>,
-    /// Each with the latest attempt that this worker was assigned by the end of the write.
+    /// The definitions that the ledger has stored. The token is that of this worker's newest
+    /// attempt when the write ended: attempts up to that token may still have the old definition.
     written: BTreeMap<String, (Schedule, Token)>,
     /// The written definitions that this process has not replaced or removed since.
     declared: BTreeMap<String, Declared>,

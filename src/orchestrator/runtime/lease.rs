@@ -74,8 +74,9 @@ impl RunLease {
         self.time_left_ns(now) == 0
     }
 
-    /// Returns whether the lease is valid, and no acknowledgement is overdue. A task that started
-    /// on the last of a lease would be interrupted, whereas one that waits loses nothing.
+    /// Returns whether the lease is valid, and was confirmed within the last half of its TTL. Only
+    /// then may a task start. If the lease is about to expire, a task that starts would soon be
+    /// interrupted, whereas a task that waits for the next renewal loses nothing.
     pub(super) fn is_fresh(&self, now: Moment) -> bool {
         !self.has_lapsed(now) && now.boottime_ns.saturating_sub(self.received_ns) < self.ttl_ns / 2
     }

@@ -327,7 +327,7 @@ impl ReplicationDriver {
     pub fn unsecured_groups(&self, writes: &dyn WritePaths) -> Vec<String> {
         let is_unsecured = |machine: &&ReplicaMachine| {
             let finished = || writes.of(machine.name()).activity().finished;
-            machine.secured_writes.is_some_and(|count| count < finished())
+            machine.writes_covered_by_floor.is_some_and(|count| count < finished())
         };
         let unsecured = self.slots.machines().filter(is_unsecured);
         unsecured.map(|machine| machine.name().to_owned()).collect()

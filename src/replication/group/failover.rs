@@ -108,7 +108,8 @@ struct LockGrant {
 enum StepDown {
     /// Its host has failed, which the next election holds against it.
     Failed(String),
-    /// Likewise, but no callback has returned the error.
+    /// Its promotion has failed although the host's `promote` succeeded: the gate could not open,
+    /// or the log does not end in the new epoch. The next election holds that against it too.
     BadPromotion(String),
     /// It could not serve, which the next election holds against it only while the fault lasts.
     Fault(PrimaryFault),
@@ -157,9 +158,10 @@ pub(crate) struct ReplicaMachine {
     link_down_since: Option<LocalTime>,
     /// True once the host has reported that it reaches that primary, or has advanced.
     has_connected: bool,
-    /// While an election could lose this node's writes: the value of `WriteActivity::finished` up
-    /// to which the floor covers them.
-    pub(crate) secured_writes: Option<u64>,
+    /// How many of this node's writes the group's floor is known to cover, counted like
+    /// `WriteActivity::finished`. An election could lose the later ones. `None` if no election can
+    /// lose a write of this node, as in a `sync` group.
+    pub(crate) writes_covered_by_floor: Option<u64>,
     /// True once a closing node has nothing left to do for this group.
     pub(crate) has_stopped: bool,
     pub(crate) sampler: PositionSampler,
@@ -185,7 +187,7 @@ impl ReplicaMachine {
             round: None,
             link_down_since: None,
             has_connected: false,
-            secured_writes: None,
+            writes_covered_by_floor: None,
             has_stopped: false,
             sampler: PositionSampler::default(),
             is_dropped: false,
@@ -460,11 +462,11 @@ impl ReplicaMachine {
         {
             primary.step(group, grant.is_some(), self.read, context);
             if group.settings.mode == ReplicationMode::Sync || group.replicas.len() == 1 {
-                self.secured_writes = None;
+                self.writes_covered_by_floor = None;
             } else if primary.is_secured(group, context) {
-                self.secured_writes = Some(primary.lag.activity.finished);
+                self.writes_covered_by_floor = Some(primary.lag.activity.finished);
             } else {
-                self.secured_writes.get_or_insert_default();
+                self.writes_covered_by_floor.get_or_insert_default();
             }
             if primary.switchover.is_closed {
                 self.withdraw(context);
@@ -476,7 +478,7 @@ impl ReplicaMachine {
             return self.stop(deadlines.detach, context);
         }
         if !group.is_last_primary(context.name) {
-            self.secured_writes = None;
+            self.writes_covered_by_floor = None;
         }
         if let LeaseRole::Primary { primary, grant, .. } = &self.lease {
             self.open_gate(group, primary.epoch, *grant, context);
@@ -608,7 +610,7 @@ impl ReplicaMachine {
                         })
                     );
                 if has_handed_over {
-                    self.secured_writes = None;
+                    self.writes_covered_by_floor = None;
                     if grant.is_some() {
                         self.lease = LeaseRole::Candidate { ttl: *ttl };
                         return context
@@ -874,7 +876,7 @@ impl ReplicaMachine {
         self.ended = None;
         self.promiser.registered = None;
         if is_removed {
-            self.secured_writes = None;
+            self.writes_covered_by_floor = None;
         }
         self.has_stopped = context.closing.is_some();
         if self.has_stopped || !context.can_call(&self.pacer) {

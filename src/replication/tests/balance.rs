@@ -453,7 +453,11 @@ fn load_does_not_override_a_pause_a_priority_or_a_recent_failure() {
         |model| model.node("n1").spec.hosts[0].priority += 1,
         |model| {
             for group in model.table.groups.values_mut() {
-                group.record_failure(&group.members()[1], FailureKind::Interrupted, model.now);
+                group.record_failure(
+                    &group.replica_names()[1],
+                    FailureKind::Interrupted,
+                    model.now,
+                );
             }
         },
     ];
@@ -576,11 +580,11 @@ fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
     model.table.groups.values_mut().for_each(|group| group.settings.size = 2);
     (0..30).for_each(|_| drop(model.round()));
     assert_eq!((model.table.owned(GroupId(1)), model.table.owned(GroupId(2))), (64, 0));
-    assert_eq!(model.table.groups[&GroupId(1)].members(), ["n1", "n4"]);
-    assert_eq!(model.table.groups[&GroupId(2)].members(), ["n2"]);
+    assert_eq!(model.table.groups[&GroupId(1)].replica_names(), ["n1", "n4"]);
+    assert_eq!(model.table.groups[&GroupId(2)].replica_names(), ["n2"]);
     model.node("n3").spec.hosts[0].group = Some("g2".to_owned());
     model.round();
-    assert_eq!(model.table.groups[&GroupId(2)].members(), ["n2", "n3"]);
+    assert_eq!(model.table.groups[&GroupId(2)].replica_names(), ["n2", "n3"]);
 }
 
 /// Stops and decommissions nodes at random. Eventually every replica on such a node must be

@@ -139,7 +139,7 @@ impl Cluster {
             let has_reported =
                 |node: &String| progress.replicas.get(node).is_some_and(|r| r.is_detached);
             if group.phase != GroupPhase::Electing
-                || !group.members().iter().all(has_reported)
+                || !group.replica_names().iter().all(has_reported)
                 || group.replicas.iter().any(|replica| {
                     replica.session.is_none()
                         || self.table.unhealthy(&group, &replica.node).is_some()
@@ -151,7 +151,7 @@ impl Cluster {
             let is_damaged = self.checks.damaged_groups.contains(&group.name);
             let is_ineligible = |node: &String| self.table.priority(&group, node) == 0;
             assert!(
-                is_damaged || group.members().iter().any(is_ineligible),
+                is_damaged || group.replica_names().iter().any(is_ineligible),
                 "{} cannot elect a primary\n{}",
                 group.name,
                 self.describe()

@@ -85,7 +85,7 @@ impl HostGroup {
         if let HostRole::Primary(epoch) = self.role
             && (row.epoch() <= Some(epoch) || self.members.is_empty())
         {
-            self.members = row.members();
+            self.members = row.replica_names();
         }
     }
 }

@@ -466,7 +466,7 @@ fn server_with_data_is_no_spare() {
     c.run_for(3 * SECOND);
     c.execute(decommission()).unwrap();
     c.replace_decommissioning();
-    c.run_until("the replacement", 5 * SECOND, |c| c.group().members() == ["n1", "n3"]);
+    c.run_until("the replacement", 5 * SECOND, |c| c.group().replica_names() == ["n1", "n3"]);
 }
 
 // ---- a primary that cannot serve steps down ----------------------------------------------------

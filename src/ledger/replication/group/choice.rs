@@ -64,7 +64,7 @@ impl TableChange<'_> {
         };
         if group.phase == GroupPhase::Electing
             && has_data
-            && !group.members().iter().any(is_as_good)
+            && !group.replica_names().iter().any(is_as_good)
         {
             return Err(ReplicationRejection::BetterCopy);
         }

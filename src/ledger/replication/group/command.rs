@@ -369,7 +369,7 @@ impl GroupRow {
         // No `..`, so that a new field cannot be left out of the comparison.
         let GroupSpec { name: _, replicas, primary, config } = spec;
         let original = &self.created_as;
-        if *replicas != original.replicas || *replicas != self.members() {
+        if *replicas != original.replicas || *replicas != self.replica_names() {
             return Some(SpecDifference::Replicas);
         }
         if *primary != original.primary {

@@ -135,7 +135,7 @@ impl ReplicationState {
         event.token = event.token.or(group.epoch());
         if let Some(progress) = self.progress.get(&group.id) {
             let position = |node: String| progress.last_known(&node).map(|last| (node, last));
-            event.positions = group.members().into_iter().filter_map(position).collect_tree();
+            event.positions = group.replica_names().into_iter().filter_map(position).collect_tree();
         }
     }
 }

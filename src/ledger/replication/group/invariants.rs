@@ -12,7 +12,7 @@ impl GroupRow {
         let require = |holds: bool, invariant: &str| {
             assert!(holds, "violated: {invariant}\n{self:?}\n{progress:?}");
         };
-        let members = BTreeSet::from_iter(self.members());
+        let members = BTreeSet::from_iter(self.replica_names());
         require(!members.is_empty(), "a group has a replica");
         require(members.len() == self.replicas.len(), "a node has one replica of a group");
         require(self.settings.check().is_ok(), "the settings are consistent");

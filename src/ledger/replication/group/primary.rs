@@ -69,7 +69,7 @@ impl TableChange<'_> {
         holders: &[String],
     ) -> ChangeResult {
         let behind: Vec<String> =
-            group.members().into_iter().filter(|node| !holders.contains(node)).collect();
+            group.replica_names().into_iter().filter(|node| !holders.contains(node)).collect();
         if 2 * behind.len() >= group.replicas.len() {
             // At least half of the replicas lack some log records from before the membership
             // change. An `async` election needs reports from only half of the replicas, so these

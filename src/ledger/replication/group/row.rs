@@ -396,7 +396,8 @@ pub struct GroupRow {
     /// Why the last switchover failed.
     #[n(12)]
     pub switchover_error: Option<String>,
-    /// Table revision at which the row last changed, ignoring `migrated` and the lease.
+    /// The row's version for compare-and-swap: an operation that expects an older one is rejected.
+    /// It is the table revision of the last change, ignoring changes of `migrated` and the lease.
     #[n(13)]
     pub rev: u64,
     /// True while automatic failover and repair are suspended.
@@ -417,7 +418,8 @@ pub struct GroupRow {
     /// True while a command to drop the group waits for proof that its primary has stopped.
     #[n(19)]
     pub is_dropping: bool,
-    /// Table revision at which anything in the row last changed.
+    /// Table revision at which anything in the row last changed, even if `rev` has stayed the same.
+    /// It decides whether a host's copy of the row is outdated.
     #[n(20)]
     pub changed_rev: u64,
     /// The `persistence` that an operator has set. Without it, the setting follows the hosts.
@@ -494,7 +496,7 @@ impl GroupRow {
     }
 
     /// Returns the node names of the replicas.
-    pub fn members(&self) -> Vec<String> {
+    pub fn replica_names(&self) -> Vec<String> {
         self.replicas.iter().map(|replica| replica.node.clone()).collect()
     }
 
@@ -598,7 +600,7 @@ impl GroupRow {
     /// Replaces the replicas, which starts a membership change in `async` mode.
     pub(crate) fn set_replicas(&mut self, replicas: Vec<GroupReplica>) {
         if self.settings.mode == ReplicationMode::Async && self.last_promotion.is_some() {
-            self.previous_members = Some(self.members());
+            self.previous_members = Some(self.replica_names());
         }
         self.replicas = replicas;
         if self.named_primary().is_some_and(|node| self.replica(node).is_none()) {

@@ -262,7 +262,7 @@ impl<'a> ElectionTally<'a> {
             2 * proven >= members.len()
         };
         let has_previous = self.group.previous_members.as_deref().is_none_or(has_half);
-        has_previous && has_half(&self.group.members())
+        has_previous && has_half(&self.group.replica_names())
             || self.unaccounted().all(|replica| self.has_stopped_behind(&replica.node, winner))
             || self.reporters.iter().any(|reporter| self.has_whole_log(reporter))
     }
@@ -339,7 +339,7 @@ impl<'a> ElectionTally<'a> {
             return Err(match self.progress.floor {
                 Some(floor) => ElectionBlocker::BehindFloor(floor),
                 None if self.unaccounted().next().is_some() => self.missing_reports(),
-                None => ElectionBlocker::MissingReports(self.group.members()),
+                None => ElectionBlocker::MissingReports(self.group.replica_names()),
             });
         }
         let winner = self.choose(qualified)?;

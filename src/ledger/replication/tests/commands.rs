@@ -451,7 +451,7 @@ fn incremental_copy_matches_the_table() {
                 }
             }
             _ if c.primary(number).is_empty() => c.fail_over(number),
-            7 => c.row(number).members().iter().for_each(|node| _ = c.admit(number, node)),
+            7 => c.row(number).replica_names().iter().for_each(|node| _ = c.admit(number, node)),
             8 => _ = c.propose(number, PrimaryOp::Exclude { node }),
             9 | 10 => {
                 let migrations: Vec<Migration> = c.table().migrations.into_values().collect();

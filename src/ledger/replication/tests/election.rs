@@ -287,7 +287,7 @@ fn async_election_needs_the_old_members_until_a_change_is_confirmed() {
         });
         c.propose(1, PrimaryOp::RemoveReplica(id.unwrap())).unwrap();
         if is_confirmed {
-            let (holders, rev) = (c.row(1).members(), c.row(1).rev);
+            let (holders, rev) = (c.row(1).replica_names(), c.row(1).rev);
             c.propose(1, PrimaryOp::ConfirmMembership { holders, rev }).unwrap();
         }
         c.lose_primary();

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::history::RecentEvent;
 use super::ledger_leases::{self, LedgerLease};
-use super::reported::ReportedNode;
+use super::parsed_report::ReportedNode;
+use super::recent_events::RecentEvent;
 use super::status::{self, NodeStatus};
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
