@@ -717,7 +717,7 @@
         <var-decl name='opaque' type-id='f3136236' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_position' size-in-bits='192' is-struct='yes' visibility='default' id='3893021c'>
+    <class-decl name='tenure_position' size-in-bits='320' is-struct='yes' visibility='default' id='3893021c'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -729,6 +729,15 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='128'>
         <var-decl name='offset' type-id='9c313c2d' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='192'>
+        <var-decl name='applied' type-id='9c313c2d' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='256'>
+        <var-decl name='has_applied' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='288'>
+        <var-decl name='refuses_clients' type-id='8f92235e' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_replica' size-in-bits='64' is-struct='yes' visibility='default' id='b91f6d4d'>
@@ -819,7 +828,7 @@
         <var-decl name='tick_ms' type-id='9da381c4' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_schedule' size-in-bits='2176' is-struct='yes' visibility='default' id='30bb629e'>
+    <class-decl name='tenure_schedule' size-in-bits='2240' is-struct='yes' visibility='default' id='30bb629e'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -945,6 +954,9 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='2136'>
         <var-decl name='reserved' type-id='0f4ddd0b' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='2176'>
+        <var-decl name='on_failure' type-id='79643921' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_session' size-in-bits='64' is-struct='yes' visibility='default' id='c9d5e909'>
