@@ -28,7 +28,9 @@ def main() -> None:
         print("before the first heartbeat:", write(gate, log, "a"))
 
         receiver = gate.heartbeat_receiver()  # One for each connection from the controller.
-        with contextlib.suppress(tenure.DeniedError):  # The first heartbeat only starts the clock.
+        # A heartbeat may arrive late, so its lease counts from the previous heartbeat.
+        # The first heartbeat has no previous one, so it is denied.
+        with contextlib.suppress(tenure.DeniedError):
             receiver.receive("n1", version=6, ttl=4.0)
         receiver.receive("n1", version=6, ttl=4.0)
         print("lease granted in epoch", gate.require())
