@@ -270,6 +270,46 @@ static void promotion_is_one_synced_batch() {
   CHECK(!d.gated.promote(8) && d.write_in(8).IsAborted() && d.end() == (LogPosition{7, 2}));
 }
 
+static std::string last_log_data_of_the_host(const WriteBatch& batch) {
+  struct : WriteBatch::Handler {
+    void LogData(const rocksdb::Slice& blob) override {
+      if (!GatedDB::is_stamp(blob)) last = blob.ToString();
+    }
+    Status MarkNoop(bool) override { return Status::OK(); }
+    std::string last;
+  } handler;
+  CHECK(batch.Iterate(&handler).ok());
+  return handler.last;
+}
+
+static void log_data_of_a_promotion_marks_each_of_its_batches() {
+  Database d;
+  d.gated.promote(3, WriteBatch(), "first").value();
+  tenure::Permit permit = gate_of(3).enter();
+  CHECK(d.set("k", {}, &permit).ok());
+  WriteBatch imported = put("k");
+  CHECK(imported.PutLogData("another server").ok() && d.write_in(3, imported).ok());
+  // Neither an empty batch nor a truncated one may become a record by its mark.
+  CHECK(d.write_in(3, WriteBatch()).ok());
+  CHECK(d.write_in(3, WriteBatch(std::string(11, '\0'))).IsInvalidArgument());
+  d.gated.promote(4, WriteBatch(), "second").value();
+  CHECK(d.write_in(4).ok());
+  d.gated.promote(5).value();
+  CHECK(d.write_in(5).ok());
+
+  // A replica stores the marks of its primary, and not that of its own time as a primary.
+  Database replica;
+  replica.gated.promote(1, WriteBatch(), "own").value();
+  CHECK(replica.reopen(new_path()).ok());
+  replica.gated.follow(5);
+  for (WriteBatch& batch : d.log()) CHECK(replica.gated.replicate({}, &batch).ok());
+  for (const Database* server : {&d, &replica}) {
+    std::string marks;
+    for (const WriteBatch& batch : server->log()) marks += last_log_data_of_the_host(batch) + ",";
+    CHECK(marks == "first,first,first,second,second,,,");
+  }
+}
+
 static void failure_stops_writes_until_the_database_is_reopened() {
   Database d;
   d.gated.promote(3).value();
@@ -861,6 +901,7 @@ int main(int argc, char** argv) {
     fprintf(stderr, "database kind %d\n", static_cast<int>(kind));
     starts_detached_and_writes_nothing();
     promotion_is_one_synced_batch();
+    log_data_of_a_promotion_marks_each_of_its_batches();
     failure_stops_writes_until_the_database_is_reopened();
     unknown_column_family_is_rejected_before_it_is_written();
     bad_request_is_rejected_before_it_is_logged();

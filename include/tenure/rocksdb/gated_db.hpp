@@ -195,12 +195,17 @@ class GatedDB {
   /// @param epoch The argument of the callback.
   /// @param records The host's own records, such as a new replication ID. They are in the same
   ///   batch as the epoch record, and are written again if the call is repeated.
-  Result<void> promote(uint64_t epoch, rocksdb::WriteBatch records = rocksdb::WriteBatch()) {
+  /// @param log_data Unless it is empty, that batch and every local batch until the next promotion
+  ///   get it as LogData, after their own entries and before the stamp. Use it if the host marks
+  ///   each batch with its replication ID.
+  Result<void> promote(uint64_t epoch, rocksdb::WriteBatch records = rocksdb::WriteBatch(),
+                       std::string log_data = {}) {
     if (epoch == 0) return Error(Status::InvalidArgument, "cannot promote: epochs start at 1");
     const std::lock_guard change(role_mutex_);
     role_ = Role::Detached;
     const std::lock_guard lock(mutex_);
     last_writer_ = Role::Primary;
+    log_data_ = std::move(log_data);
     const rocksdb::Status status = is_open_ ? append_locked({{}, &records}, epoch) : closed();
     if (!status.ok()) return Error(Status::Io, "cannot promote: " + status.ToString());
     role_epoch_ = epoch;
@@ -807,6 +812,7 @@ class GatedDB {
       status = check_empty(*write.batch);
       return status.ok() && write.transaction != nullptr ? write.transaction->Commit() : status;
     }
+    if (status.ok() && !log_data_.empty()) status = write.batch->PutLogData(log_data_);
     if (status.ok() && (epoch != 0 || contents.stamp)) status = put_stamp(write.batch, epoch);
     return status.ok() ? store(db_, write, epoch) : bad_batch(status.ToString());
   }
@@ -859,6 +865,8 @@ class GatedDB {
   std::atomic<Role> role_{Role::Detached};
   // The epoch of the last promote() or follow(), in a replica group.
   std::optional<uint64_t> role_epoch_;
+  // The argument of the last promote().
+  std::string log_data_;
   Role last_writer_ = Role::Detached;
 };
 
