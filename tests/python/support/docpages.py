@@ -56,7 +56,7 @@ BLOCKS = [
     block
     for path in [
         ROOT / "README.md",
-        ROOT / "examples/kvgate/kvrocks.md",
+        *sorted((ROOT / "examples/kvgate").glob("kvrocks*.md")),
         *sorted((ROOT / "docs").rglob("*.md")),
     ]
     for block in parse(str(path.relative_to(ROOT)), path.read_text(encoding="utf-8"))
