@@ -104,13 +104,15 @@ static void on_persistence(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t
   host_freeze(ctx);
   gate_release_permit(ctx);
   tenure_error err;
-  if (tenure_replica_resign(replica, (tenure_bytes){NULL, 0}, SWITCHOVER_TIMEOUT_MS, NULL, NULL,
-                            &err) == TENURE_OK) {
+  const int32_t status = tenure_replica_resign(replica, (tenure_bytes){NULL, 0},
+                                               SWITCHOVER_TIMEOUT_MS, NULL, NULL, &err);
+  if (status != TENURE_OK)
+    RedisModule_Log(ctx, "warning", "cannot switch over before the snapshot: %s", err.message);
+  // A switchover continues after its timeout, so the clients must leave then too.
+  if (status == TENURE_OK || status == TENURE_ERR_TIMEOUT) {
     // A client that came back now would wait for the whole snapshot.
     usleep(DISCOVERY_DELAY_US);
     clients_close_others(ctx);
-  } else {
-    RedisModule_Log(ctx, "warning", "cannot switch over before the snapshot: %s", err.message);
   }
   host_thaw();
   gate_renew_permit(ctx);

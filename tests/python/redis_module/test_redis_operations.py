@@ -89,7 +89,8 @@ def test_primary_without_a_lease_disconnects_the_clients_that_only_listen(start_
     group = start_group(failsafe=False)
     primary = group.write("SET", "k", "v")
     commands = ["SUBSCRIBE news", "PSUBSCRIBE n*", "SSUBSCRIBE news", "CLIENT TRACKING on", "GET k"]
-    with group.managers_down(), contextlib.ExitStack() as stack:
+    group.kill(*group.managers)
+    with contextlib.ExitStack() as stack:
         # The end of the lease itself may disconnect every client.
         wait_for(lambda: group.info(primary, "tenure")["tenure_writable"] == "0", "the lapse")
         clients = [stack.enter_context(connect(group.address(primary), LIMIT)) for _ in commands]
