@@ -89,7 +89,7 @@ pub trait Component: Send {
 
     /// Returns the feature level that a member needs to answer the query correctly. An older member
     /// rejects the query instead of ignoring its new fields. Match without a wildcard, so that a
-    /// new query must state its level.
+    /// new variant must state its level.
     fn query_level(query: &Self::Query) -> FeatureLevel
     where
         Self: Sized;

@@ -9,8 +9,9 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::text::format_duration;
 use crate::base::{Error, LedgerTime, NodeId, Result};
 use crate::ledger::replication::{
-    GroupId, GroupProgress, GroupReplica, GroupRow, Migration, MigrationStep, NodeRow, NodeState,
-    Placement, ProgressPage, ReplicaChange, ReplicaPosition, ReplicationTable, SlowWrites,
+    CatchUp, GroupId, GroupProgress, GroupReplica, GroupRow, Migration, MigrationStep, NodeRow,
+    NodeState, Placement, ProgressPage, ReplicaChange, ReplicaPosition, ReplicationTable,
+    SlowWrites,
 };
 
 /// What to explain.
@@ -120,8 +121,11 @@ impl TableView<'_> {
         for row in table.migrations.values() {
             let migration = ExplainSubject::Migration(row.id);
             if subject == ExplainSubject::All || subject == migration {
-                explanations
-                    .push(ProblemCode::Migrating.with(self.describe_migration(row)).of(migration));
+                explanations.push(
+                    ProblemCode::Migrating
+                        .with(self.describe_migration(row, page.clock))
+                        .of(migration),
+                );
             }
         }
         explanations
@@ -250,8 +254,10 @@ impl TableView<'_> {
                 if progress.is_some_and(|progress| progress.is_awaiting_writes(group)) {
                     let message = format!("the switchover of group {name} waits for a long write");
                     problems.push(ProblemCode::SwitchingOver.with(message));
-                } else if let Some(backlog) = describe_wait_for_ready(table, group, progress) {
-                    let message = format!("no replica of group {name} is ready: {backlog}");
+                } else if let Some(backlog) =
+                    describe_wait_for_ready(table, group, progress, page.clock)
+                {
+                    let message = format!("group {name} has no ready successor: {backlog}");
                     problems.push(ProblemCode::NoSuccessor.with(message));
                 } else if group.others().any(|replica| table.is_primary_candidate(group, replica)) {
                     problems.push(
@@ -270,7 +276,7 @@ impl TableView<'_> {
         problems
     }
 
-    fn describe_migration(&self, row: &Migration) -> String {
+    fn describe_migration(&self, row: &Migration, now: LedgerTime) -> String {
         if let Some(fault) = self.table.inconsistency(row) {
             return fault;
         }
@@ -300,7 +306,8 @@ impl TableView<'_> {
             }
             (MigrationStep::Replace, _, Some(node)) => {
                 let served = self.table.group(group).filter(|row| row.is_served_by(node));
-                let backlog = served.and_then(|row| describe_wait_for_ready(self.table, row, None));
+                let backlog =
+                    served.and_then(|row| describe_wait_for_ready(self.table, row, None, now));
                 let cause = backlog.map(|backlog| format!(": {backlog}")).unwrap_or_default();
                 format!("removing {node} from group {group}{cause}")
             }
@@ -313,15 +320,16 @@ impl TableView<'_> {
     }
 }
 
-/// Describes a backlog if the group has replicas that could take over, but none is ready.
+/// Describes the backlog of the best successor, if that keeps the primary from leaving.
 pub(super) fn describe_wait_for_ready(
     table: &ReplicationTable,
     group: &GroupRow,
     progress: Option<&GroupProgress>,
+    now: LedgerTime,
 ) -> Option<String> {
-    let candidates = group.others().filter(|replica| table.is_primary_candidate(group, replica));
-    let best = candidates.min_by_key(|replica| !replica.is_ready())?;
-    (!best.is_ready()).then(|| describe_backlog(group, &best.node, progress))
+    let (best, _) = table.choose_successor(group, now, true, |_| CatchUp::default())?;
+    (group.successor.is_none() && !best.is_ready())
+        .then(|| describe_backlog(group, &best.node, progress))
 }
 
 /// Says why the replica on `node` is not [ready](GroupReplica::is_ready).

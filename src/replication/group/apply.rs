@@ -90,7 +90,8 @@ impl ApplyMeter {
         let is_fast_enough = (self.end - applied) as f64 * elapsed.as_secs_f64()
             <= done as f64 * timeout.as_secs_f64();
         // A host that gets a write now and then has no rate, but repeats its last delay.
-        let usual = if self.previous_lag < timeout { self.previous_lag } else { Duration::ZERO };
+        let is_repeating = done == 0 && self.previous_lag < timeout;
+        let usual = if is_repeating { self.previous_lag } else { Duration::ZERO };
         let is_ready = lag <= timeout && (lag < usual + BACKLOG_AGE_MIN || is_fast_enough);
         let lag = Duration::from_millis(millis(lag) / LAG_STEP_MS * LAG_STEP_MS);
         ApplyProgress { applied, lag, is_ready }
@@ -117,10 +118,15 @@ mod tests {
         (ms / 10_000, ms.saturating_sub(delay_ms) / 10_000)
     }
 
+    /// A host that needs 4 s for a burst, and gets one that needs a minute at 10 s.
+    fn two_bursts(ms: u64) -> (u64, u64) {
+        if ms < 10_000 { (4_000, ms) } else { (64_000, ms - 6_000) }
+    }
+
     #[test]
     fn replica_is_ready_if_it_can_apply_the_rest_in_time() {
         type Host = fn(u64) -> (u64, u64);
-        let cases: [(&str, u64, Host, bool); 14] = [
+        let cases: [(&str, u64, Host, bool); 15] = [
             ("idle", 60_000, |_| (7, 7), true),
             ("always a little behind", 60_000, |ms| (ms + 10, ms), true),
             ("a record that has just arrived", 60_000, |ms| (ms / 60_000, 0), true),
@@ -132,6 +138,7 @@ mod tests {
             ("stuck for 6 s", 66_000, |ms| (ms + 10, ms.min(60_000)), false),
             ("stuck since the backlog began", 1_000, |ms| (ms, 0), false),
             ("a burst that needs a minute", 1_000, |ms| (60_000, ms), false),
+            ("a long burst after a short one", 12_000, two_bursts, false),
             ("a burst that needs 3 s", 1_000, |ms| (4_000, ms), true),
             ("truncated", 9_000, |ms| (if ms < 9_000 { 100 } else { 50 }, 40), true),
             ("applied after the end was read", 1_000, |ms| (ms, ms + 5), true),

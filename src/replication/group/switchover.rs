@@ -564,7 +564,8 @@ fn choose_successor(
     is_planned: bool,
     context: &mut PollContext<'_>,
 ) -> Option<String> {
-    // A `sync` primary does not read the reports routinely, so their apply lags may be old.
+    // A `sync` primary does not read the reports routinely. Use only a read that is at least as
+    // new as the rows which make this primary leave.
     let own_rev = context.table.nodes.get(context.name).map(|node| node.rev);
     let progress = context.progress(group, own_rev.max(Some(group.rev)));
     if is_planned && progress.is_none() && group.others().any(|r| r.readiness.is_some()) {

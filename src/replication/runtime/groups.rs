@@ -13,7 +13,7 @@ use crate::base::sync::lock;
 use crate::base::{CollectTree, Error, NodeId, Result, Status, interrupt};
 use crate::ledger::replication::{
     GroupRow, PrimaryOp, ProgressPage, ReplicationCommand, ReplicationOp, ReplicationOutcome,
-    group_lock_key,
+    ReplicationTable, group_lock_key,
 };
 use crate::ledger::{RequiredLock, missing_serve};
 use crate::node::delivery::check_may_block;
@@ -254,10 +254,19 @@ impl ReplicationCore {
         let to = to.map(|node| NodeId::from_argument("to", node)).transpose()?;
         let (engine, to) = (self.engine(), to.as_ref().map(NodeId::as_str));
         let held = RequiredLock { key, token };
-        SwitchoverRequest { engine, group, to, is_forced: false, timeout, on_wait: &|_| {} }.run(
-            || self.with_state(|state| Arc::new(state.driver.table().clone())),
-            |node, timeout| self.attempt_resignation(group, &held, node, timeout),
-        )
+        let mut copy = Arc::<ReplicationTable>::default();
+        let read_table = || {
+            self.check_open()?;
+            // A copy costs a pass over every group, during which the driver cannot run.
+            self.with_state(|state| {
+                if copy.rev != state.driver.table().rev {
+                    copy = Arc::new(state.driver.table().clone());
+                }
+                copy.clone()
+            })
+        };
+        SwitchoverRequest { engine, group, to, is_forced: false, timeout, on_wait: &|_| {} }
+            .run(read_table, |node, timeout| self.attempt_resignation(group, &held, node, timeout))
     }
 
     fn attempt_resignation(
@@ -314,9 +323,9 @@ impl ReplicationCore {
         });
         let describe = |(group, has_other): (String, bool)| {
             let driver = &lock(&self.state).driver;
-            let table = driver.table();
+            let (table, now) = (driver.table(), driver.clock(self.now()));
             let backlog =
-                table.group(&group).and_then(|row| describe_wait_for_ready(table, row, None));
+                table.group(&group).and_then(|row| describe_wait_for_ready(table, row, None, now));
             let cause = if !has_other {
                 "no replica is running"
             } else if driver.is_awaiting_writes(&group) {

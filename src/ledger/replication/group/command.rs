@@ -269,6 +269,7 @@ impl TableChange<'_> {
     pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> ChangeResult {
         let replica = row.replica(node).ok_or(ReplicationRejection::NoReplica)?;
         let is_forced = self.is_forced && self.level() >= HOST_REPORTS;
+        let adds_force = is_forced && row.is_switchover_forced.is_none();
         match &row.phase {
             GroupPhase::Serving if row.incumbent().is_none() => {
                 return Err(ReplicationRejection::NoPrimary);
@@ -287,7 +288,7 @@ impl TableChange<'_> {
             GroupPhase::Serving if !self.table().is_primary_candidate(&row, replica) => {
                 return Err(ReplicationRejection::NotActive);
             }
-            GroupPhase::Serving if row.successor.as_deref() == Some(node) && !is_forced => {}
+            GroupPhase::Serving if row.successor.as_deref() == Some(node) && !adds_force => {}
             GroupPhase::Serving => {
                 row.successor = Some(node.to_owned());
                 row.is_switchover_forced = is_forced.then_some(true);

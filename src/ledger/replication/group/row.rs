@@ -428,7 +428,7 @@ pub struct GroupRow {
     /// True if the group starts from the existing data of its first primary.
     #[n(22)]
     pub is_adopted: bool,
-    /// `Some(true)` if the last request for a switchover was forced. The primary then does not wait
+    /// `Some(true)` if the pending or last switchover was forced. The primary then does not wait
     /// until the successor has applied its log.
     #[n(23)]
     pub is_switchover_forced: Option<bool>,

@@ -167,7 +167,8 @@ impl Groups {
     /// Transfers the primary role to `to`, or to any in-sync replica, and waits until it serves.
     /// Returns the name of the new primary. No acknowledged write is lost. In a group that has
     /// never had a primary, `to` names the first primary. Unless it is forced, the call first waits
-    /// until the successor is ready to apply the rest of its log.
+    /// until the successor is ready to apply the rest of its log. The cluster checks the request,
+    /// and the caller's permission, only after that wait.
     ///
     /// # Errors
     /// - [`Status::Unsafe`] if the group has no primary or the successor is not in sync or, unless

@@ -103,8 +103,7 @@ impl Administrator {
                     return Err(error);
                 }
                 Err(error) if deadline.remaining().is_zero() => {
-                    let message = format!("timed out waiting for {subject}: {}", error.message());
-                    return Err(Error::new(Status::Timeout, message));
+                    return Err(outage_timeout_error(subject, &error));
                 }
                 Err(_) => {}
             }
@@ -118,6 +117,10 @@ impl Administrator {
 /// Returns whether a read has failed only because the cluster does not answer.
 fn is_outage(error: &Error) -> bool {
     matches!(error.status(), Status::Unavailable | Status::Timeout)
+}
+
+fn outage_timeout_error(subject: ExplainSubject<'_>, outage: &Error) -> Error {
+    Error::new(Status::Timeout, format!("timed out waiting for {subject}: {}", outage.message()))
 }
 
 /// Submits a command. See [`ReplicationOp::Command`] for `expected` and `force`.

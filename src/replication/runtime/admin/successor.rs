@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::errors::unknown_group_error;
-use super::{MAX_POLL_INTERVAL, is_outage};
+use super::{MAX_POLL_INTERVAL, is_outage, outage_timeout_error};
 use crate::base::{Error, Result, Status, interrupt, thread};
 use crate::engine::Engine;
 use crate::ledger::replication::{
-    CatchUp, FailureKind, GroupReplica, GroupRow, ReplicaPosition, ReplicationTable,
+    CatchUp, FailureKind, GroupPhase, GroupReplica, GroupRow, ReplicaPosition, ReplicationTable,
 };
 use crate::node::table_feed::read_progress;
 use crate::node::wake::Deadline;
-use crate::replication::explain::describe_backlog;
+use crate::replication::explain::{ExplainSubject, describe_backlog};
 
 /// A switchover as its caller has asked for it.
 pub(crate) struct SwitchoverRequest<'a> {
@@ -32,22 +32,17 @@ impl SwitchoverRequest<'_> {
     /// time. The ledger knows nothing of the request until then, so nothing has to be withdrawn.
     pub(crate) fn run(
         &self,
-        read_table: impl Fn() -> Result<Arc<ReplicationTable>>,
+        mut read_table: impl FnMut() -> Result<Arc<ReplicationTable>>,
         attempt: impl Fn(&str, Duration) -> Result<String>,
     ) -> Result<String> {
         let (group, deadline) = (self.group, Deadline::after(self.timeout));
-        let look = || {
-            let table = read_table()?;
-            self.successor(&table).map(|node| (table, node))
-        };
-        let (mut table, mut node) = look()?;
+        let choose = |table: Arc<ReplicationTable>| self.successor(&table).map(|to| (table, to));
+        let (mut table, mut node) = read_table().and_then(choose)?;
         let incumbent = |row: Option<&GroupRow>| Some(row?.incumbent()?.epoch);
         let epoch = incumbent(table.group(group));
         loop {
             let row = table.group(group);
-            if incumbent(row) != epoch
-                && !row.is_some_and(|row| self.to.is_some_and(|to| row.is_served_by(to)))
-            {
+            if incumbent(row) != epoch && !row.is_some_and(|row| self.is_fulfilled(row)) {
                 let message = format!("cannot switch over group {group}: its primary has changed");
                 return Err(Error::new(Status::Cancelled, message));
             }
@@ -65,10 +60,11 @@ impl SwitchoverRequest<'_> {
             }
             // Like the wait for the new primary, this one outlasts an outage of the cluster.
             (table, node) = loop {
-                match look() {
-                    Err(error) if is_outage(&error) && !deadline.remaining().is_zero() => {
-                        pause(&deadline)?;
+                match read_table().and_then(choose) {
+                    Err(error) if is_outage(&error) && deadline.remaining().is_zero() => {
+                        return Err(outage_timeout_error(ExplainSubject::Group(group), &error));
                     }
+                    Err(error) if is_outage(&error) => pause(&deadline)?,
                     result => break result?,
                 }
             };
@@ -80,13 +76,23 @@ impl SwitchoverRequest<'_> {
         // The reports only add detail.
         let page = read_progress(self.engine, &[row.id]).unwrap_or_default();
         let (group, backlog) = (self.group, describe_backlog(row, node, page.group(row.id)));
-        let wait = format!("waiting for group {group}, whose primary keeps serving: {backlog}");
+        let is_serving = row.primary().is_some() && row.primary_fault.is_none();
+        let service = if is_serving { ", whose primary keeps serving" } else { "" };
+        let wait = format!("waiting for group {group}{service}: {backlog}");
         (self.on_wait)(&wait);
         pause(deadline)?;
         if deadline.remaining().is_zero() {
             return Err(Error::new(Status::Timeout, format!("timed out {wait}")));
         }
         Ok(())
+    }
+
+    /// Returns whether the replica that the request names is the primary, or is being promoted.
+    fn is_fulfilled(&self, row: &GroupRow) -> bool {
+        self.to.is_some_and(|to| match &row.phase {
+            GroupPhase::Elected(elect) => elect.node == to,
+            _ => row.is_served_by(to),
+        })
     }
 
     /// Returns whether nothing but its backlog keeps `node` from taking over.

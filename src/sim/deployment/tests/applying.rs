@@ -191,6 +191,18 @@ fn failover_elects_the_furthest_log_although_another_is_ready() {
 }
 
 #[test]
+fn waiting_switchover_succeeds_if_a_forced_one_has_the_same_successor() {
+    with_delays(7 * SECOND, 7 * SECOND, async |deployment| {
+        let forced = async {
+            sleep(SECOND).await;
+            deployment.command(|g| g.force(true).switchover(GROUP, Some("b"), MINUTE)).await
+        };
+        let (waiting, forced) = tokio::join!(deployment.switch_over(Some("b"), MINUTE), forced);
+        assert_eq!([waiting.unwrap(), forced.unwrap()], ["b", "b"]);
+    });
+}
+
+#[test]
 fn waiting_switchover_does_not_depose_a_later_primary() {
     with_delays(7 * SECOND, 7 * SECOND, async |deployment| {
         let crash = async {
