@@ -166,7 +166,8 @@ def test_switchover_waits_until_the_successor_has_applied_its_log(group):
         primary.replica.resign(timeout=0)
     primary.write(1)
     successor.report = {"applied": 31}
-    assert "primary b" in group.ok("group", "switchover", "orders", "--timeout", LIMIT)
+    group.ok("group", "alter", "orders", "--switchover-timeout", LIMIT)
+    assert "b is the primary" in group.ok("group", "switchover", "orders", "--timeout", LIMIT)
 
 
 def test_server_that_refuses_clients_raises_an_alert(group):
