@@ -129,6 +129,7 @@ def test_restart_resumes_the_primary_without_closing_it(
             wait_until(lambda: versions(servers) == [3, 3, 3], "the heartbeats' version")
 
 
+@pytest.mark.suite("variants")
 def test_successor_waits_for_a_longer_lease_of_the_previous_controller(
     servers: list[Server], store: tenure.Node
 ) -> None:
@@ -156,6 +157,7 @@ def test_primary_that_has_lost_its_disk_is_replaced(
         assert controller.promotions
 
 
+@pytest.mark.suite("variants")
 def test_restarted_controller_replaces_a_primary_that_has_lost_its_disk(
     servers: list[Server], store: tenure.Node
 ) -> None:
@@ -214,6 +216,7 @@ def test_problem_that_no_failover_cures_is_reported(
     assert primary_of([a, b]) is None
 
 
+@pytest.mark.suite("variants")
 def test_heartbeats_wait_for_no_other_server_and_not_for_the_store(
     servers: list[Server], store: tenure.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -256,6 +256,7 @@ def test_signal_handler_may_declare_while_it_interrupts_a_declaration(program, m
     assert result.returncode == 0, result.stderr
 
 
+@pytest.mark.suite("variants")
 def test_worker_declares_again_after_a_restore_but_not_after_a_reconnection(site, tmp_path):
     def restore():
         shutil.rmtree(site.data_dir)
