@@ -108,7 +108,7 @@ static void on_persistence(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t
                                                SWITCHOVER_TIMEOUT_MS, NULL, NULL, &err);
   if (status != TENURE_OK)
     RedisModule_Log(ctx, "warning", "cannot switch over before the snapshot: %s", err.message);
-  // A switchover continues after its timeout, so the clients must leave then too.
+  // After a timeout the handover may already be under way, so disconnect the clients then too.
   if (status == TENURE_OK || status == TENURE_ERR_TIMEOUT) {
     // A client that came back now would wait for the whole snapshot.
     usleep(DISCOVERY_DELAY_US);
