@@ -124,6 +124,15 @@ struct Load<'a> {
     shared: Option<Obstacle>,
 }
 
+/// What matters of the workers of one node.
+#[derive(Clone, Copy, Default)]
+struct NodeStaff<'a> {
+    eligible: Staff,
+    /// The newest worker that the ACL permits, whether or not it is eligible. The names of other
+    /// tenants' workers must not show in a reason.
+    last_permitted: Option<&'a Worker>,
+}
+
 /// Finds the obstacles of one schedule at one time. It computes each fact once, when it is needed.
 pub(super) struct StartCheck<'a> {
     pub(super) state: &'a OrchestratorState,
@@ -135,7 +144,7 @@ pub(super) struct StartCheck<'a> {
     pub(super) spent: Work,
     unschedulable: Option<Option<String>>,
     all_staff: Option<Staff>,
-    node_staff: BTreeMap<&'a str, Staff>,
+    node_staff: BTreeMap<&'a str, NodeStaff<'a>>,
     load: Option<Load<'a>>,
 }
 
@@ -251,9 +260,7 @@ impl<'a> StartCheck<'a> {
             };
             return self.unschedulable().unwrap_or_else(|| cause.to_owned());
         }
-        // The names of other tenants' workers must not show in the reason.
-        let permitted = state.workers_named(target).filter(|w| w.may_run(&definition.id));
-        if let Some(lack) = permitted.last().and_then(|worker| lack(worker, definition)) {
+        if let Some(lack) = self.node(target).last_permitted.and_then(|w| lack(w, definition)) {
             return format!("that node lacks {lack}");
         }
         if self.entry.targets.contains_key(target) {
@@ -327,12 +334,17 @@ impl<'a> StartCheck<'a> {
 
     fn staff_of_node(&mut self, name: &str) -> Staff {
         self.spent += Work::rows(2);
-        let state = self.state;
-        let Some((name, _)) = state.nodes.get_key_value(name) else { return Staff::default() };
+        self.node(name).eligible
+    }
+
+    fn node(&mut self, name: &str) -> NodeStaff<'a> {
+        let (state, id) = (self.state, &self.entry.definition.id);
+        let Some((name, _)) = state.nodes.get_key_value(name) else { return NodeStaff::default() };
         if let Some(staff) = self.node_staff.get(name.as_str()) {
             return *staff;
         }
-        let staff = self.count(state.workers_named(name));
+        let last_permitted = state.workers_named(name).filter(|worker| worker.may_run(id)).last();
+        let staff = NodeStaff { eligible: self.count(state.workers_named(name)), last_permitted };
         self.node_staff.insert(name, staff);
         staff
     }
