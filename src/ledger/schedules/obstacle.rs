@@ -128,8 +128,8 @@ struct Load<'a> {
 #[derive(Clone, Copy, Default)]
 struct NodeStaff<'a> {
     eligible: Staff,
-    /// The newest worker that the ACL permits, whether or not it is eligible. The names of other
-    /// tenants' workers must not show in a reason.
+    /// The newest worker that the ACL permits, whether or not it is eligible. A reason must reveal
+    /// nothing about other tenants' workers.
     last_permitted: Option<&'a Worker>,
 }
 
