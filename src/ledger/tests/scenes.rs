@@ -10,7 +10,7 @@ use crate::base::{Key, SessionId, Token};
 use crate::ledger::catalog::{CatalogOp, CatalogStep, FamilyVersion, ObjectEdit, ObjectName};
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::tests::scenes::{
-    forbidden_primaries, group_commands, paused_clock, unsettled_groups,
+    forbidden_primaries, group_commands, paused_clock, unready_replica, unsettled_groups,
 };
 use crate::ledger::schedules::{
     AttemptOutcome, Claim, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, RunReport, RunScope,
@@ -43,6 +43,7 @@ pub(crate) const OTHERS: &[Scene] = &[
     ("bounded-commands", bounded_commands),
     ("new-leaders", new_leaders),
     ("paused-clock", paused_clock),
+    ("unready-replica", unready_replica),
 ];
 
 const ACL: &str = "ops * admin\napp * schedule";

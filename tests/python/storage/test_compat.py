@@ -22,14 +22,20 @@ from waiting import LIMIT, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 FIXTURES = ROOT / "tests/compat"
-UNRELEASED = "0.4"
-"""The folder that may still be recorded again. Its release must remove this exemption."""
+FINAL_SINCE = "f98cb534"
+"""The commit from which every recording is final. Earlier commits contain drafts of some."""
 
 
 def archives(*names):
     paths = sorted(path for name in names for path in FIXTURES.glob(f"*/{name}.tar.xz"))
     assert paths, "no fixtures are recorded"
     return pytest.mark.parametrize("archive", paths, ids=lambda p: str(p.relative_to(FIXTURES)))
+
+
+def git(*arguments):
+    """Returns the output of git, which is empty outside a repository that has the history."""
+    command = ["git", *arguments]
+    return subprocess.run(command, cwd=FIXTURES, capture_output=True, text=True, check=False).stdout
 
 
 def test_recorded_files_never_change():
@@ -39,12 +45,10 @@ def test_recorded_files_never_change():
         for path in files
     }
     listed = set((FIXTURES / "SHA256SUMS").read_text().splitlines())
-    # The list could be rewritten with a file, so every line that it has ever had counts. Outside a
-    # repository, git prints nothing.
-    command = ["git", "log", "--patch", "--format=", "--", "SHA256SUMS"]
-    history = subprocess.run(command, cwd=FIXTURES, capture_output=True, text=True, check=False)
-    ever = set(re.findall(r"^\+(\w.*)", history.stdout, re.MULTILINE))
-    ever = {line for line in ever if f"  {UNRELEASED}/" not in line}
+    # The list could be rewritten with a file, so every line that it has had since then counts.
+    history = git("show", f"{FINAL_SINCE}:./SHA256SUMS")
+    history += git("log", "--patch", "--format=", f"{FINAL_SINCE}..", "--", "SHA256SUMS")
+    ever = set(re.findall(r"^\+?([0-9a-f]{64}  .*)", history, re.MULTILINE))
     assert (listed | ever) - found == set(), "restore these files: users have stored such data"
     assert found - listed == set(), "append these lines to tests/compat/SHA256SUMS"
 

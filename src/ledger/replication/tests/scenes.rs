@@ -49,6 +49,33 @@ pub(in crate::ledger) fn paused_clock() {
     c.restart("n1");
 }
 
+/// The replicas say how far they have applied their logs. That decides an election between equal
+/// logs, and an operator then forces a switchover to the replica that is not ready.
+pub(in crate::ledger) fn unready_replica() {
+    let mut c = TableFixture::new(3);
+    c.group(1, &["n1", "n2", "n3"]);
+    c.stop("n1");
+    c.open_election(1).unwrap();
+    let row = c.row(1);
+    let end = ReplicaPosition::At(LogPosition { epoch: row.epoch().unwrap().0, offset: 100 });
+    let report = |applied, lag, is_ready| PositionReport {
+        detached_in: Some(row.round),
+        apply: Some(ApplyProgress { applied, lag, is_ready }),
+        ..PositionReport::new(row.id, end)
+    };
+    let unready = report(40, Duration::from_secs(60), false);
+    c.send("n2", PositionReport { refuses_clients: Some(true), ..unready });
+    c.send("n3", report(100, Duration::ZERO, true));
+    assert_eq!(c.elected(1), "n3");
+    c.promote(1);
+
+    c.admit(1, "n2").unwrap();
+    let switchover = ReplicationCommand::Switchover { group: "g1".into(), node: "n2".into() };
+    c.execute(switchover.clone()).unwrap();
+    c.force(switchover).unwrap();
+    assert_eq!(c.row(1).is_switchover_forced, Some(true));
+}
+
 /// The commands and steps that the simulators rarely send. A rejection is a decision too.
 pub(in crate::ledger) fn group_commands() {
     let mut c = TableFixture::new(6);
