@@ -151,6 +151,7 @@ class RedisGroup:
             self._member_names = MANAGERS[:1] if self._layout is Layout.ONE_MEMBER else MANAGERS
             self.members = ",".join(self.network.public[name] for name in self._member_names)
             cleanup.callback(self.network.close)
+            cleanup.callback(self._assert_no_crash)
             cleanup.callback(lambda: self.kill(*self.processes))
             for name in NAMES:
                 self.start(name)
@@ -166,6 +167,12 @@ class RedisGroup:
 
     def __exit__(self, *_: object) -> None:
         self._cleanup.close()
+
+    def _assert_no_crash(self) -> None:
+        # Otherwise a crash could pass unnoticed, because the group fails over.
+        for log in self.directory.glob("*.log"):
+            _, marker, report = log.read_text(errors="replace").partition("BUG REPORT START")
+            assert not marker, f"{log.stem} has crashed: {report[:4000]}"
 
     def start_tenure(self) -> None:
         """Starts the Tenure cluster. From now on, servers start with the module."""

@@ -245,15 +245,18 @@ class Cluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        statuses = {
+            member: "running" if member.alive else f"exit status {member.process.returncode}"
+            for member in self.members
+        }
         for member in self.members:
             if member.alive:
                 member.signal(signal.SIGKILL)
         for member in self.members:
             member.reap()
             if kind is not None:
-                sys.stderr.write(
-                    f"--- {member.name}\n{member.log.read_text(errors='replace')[-4000:]}\n"
-                )
+                log = member.log.read_text(errors="replace")[-4000:]
+                sys.stderr.write(f"--- {member.name}, {statuses[member]}\n{log}\n")
 
     def __getitem__(self, i: int) -> Member:
         return self.members[i]
