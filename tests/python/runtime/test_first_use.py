@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 
 import pytest
@@ -33,6 +34,9 @@ HARMLESS = re.compile(
 )
 
 
+@pytest.mark.skipif(
+    "TENURE_ASAN" in os.environ, reason="a symbol's size includes the sanitizer's red zone"
+)
 def test_import_fills_every_lazy_cell_of_the_extension(program):
     """The symbol table also has the cells inside PyO3, which no lint sees."""
     listing = run(["nm", "--demangle", "--print-size", "--defined-only", _core.__file__]).stdout
