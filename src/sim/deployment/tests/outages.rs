@@ -98,6 +98,24 @@ fn outages_move_no_primary_without_failsafe() {
     }
 }
 
+/// The outage is long enough for the backoffs of connections to reach their limits.
+#[test]
+#[ignore = "slow"]
+fn outage_of_five_minutes_moves_no_primary() {
+    for seed in [0, 2] {
+        run(seed, async |deployment| {
+            let primary = deployment.primaries()[0];
+            deployment.members.iter().for_each(|member| deployment.inject(faults::KILL, member));
+            sleep(300 * SECOND).await;
+            deployment.heal(&deployment.names());
+            sleep(20 * SECOND).await;
+            assert_eq!(deployment.primaries(), [primary]);
+            deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);
+            assert_eq!(deployment.counts.result_count("async write lost"), 0);
+        });
+    }
+}
+
 #[test]
 fn promises_expire_while_the_machine_is_suspended() {
     run(0, async |deployment| {
