@@ -12,6 +12,7 @@ import enum
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -39,6 +40,8 @@ TIMEOUT_S = 90.0
 APPEND_ONLY = ("--appendonly", "yes", "--appendfsync", "always")
 # Redis's default.
 SNAPSHOTS = ("--save", "3600", "1", "300", "100", "60", "10000")
+# What Redis, its module and Tenure's core write to the log when they fail.
+CRASH_REPORT = re.compile("(BUG REPORT START|cannot control the server|panicked at).*", re.DOTALL)
 
 
 class Manager(enum.Enum):
@@ -165,14 +168,14 @@ class RedisGroup:
             self._cleanup = cleanup.pop_all()
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self._cleanup.close()
+    def __exit__(self, *error: Any) -> None:
+        self._cleanup.__exit__(*error)
 
     def _assert_no_crash(self) -> None:
         # Otherwise a crash could pass unnoticed, because the group fails over.
         for log in self.directory.glob("*.log"):
-            _, marker, report = log.read_text(errors="replace").partition("BUG REPORT START")
-            assert not marker, f"{log.stem} has crashed: {report[:4000]}"
+            crash = CRASH_REPORT.search(log.read_text(errors="replace"))
+            assert not crash, f"{log.stem} has crashed: {crash[0][:4000]}"
 
     def start_tenure(self) -> None:
         """Starts the Tenure cluster. From now on, servers start with the module."""

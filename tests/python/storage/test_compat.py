@@ -22,8 +22,8 @@ from waiting import LIMIT, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 FIXTURES = ROOT / "tests/compat"
-FINAL_SINCE = "f98cb534"
-"""The commit from which every recording is final. Earlier commits contain drafts of some."""
+FINAL_SINCE = "f98cb5342e96086edca123b37250de9d5ed6dd80"
+"""The commit from which every recording is final. Before it, some were recorded again."""
 
 
 def archives(*names):
@@ -45,8 +45,10 @@ def test_recorded_files_never_change():
         for path in files
     }
     listed = set((FIXTURES / "SHA256SUMS").read_text().splitlines())
-    # The list could be rewritten with a file, so every line that it has had since then counts.
+    # The list could be rewritten with a file, so all its lines since FINAL_SINCE count.
     history = git("show", f"{FINAL_SINCE}:./SHA256SUMS")
+    has_all_commits = git("rev-parse", "--is-shallow-repository") == "false\n"
+    assert history or not has_all_commits, "the history was rewritten; update FINAL_SINCE"
     history += git("log", "--patch", "--format=", f"{FINAL_SINCE}..", "--", "SHA256SUMS")
     ever = set(re.findall(r"^\+?([0-9a-f]{64}  .*)", history, re.MULTILINE))
     assert (listed | ever) - found == set(), "restore these files: users have stored such data"

@@ -235,7 +235,7 @@ class Cluster:
                 for member in self.members:
                     member.wait_ready(timeout=LIMIT)
         except BaseException:
-            self.__exit__(None, None, None)
+            self.__exit__(*sys.exc_info())
             raise
         return self
 

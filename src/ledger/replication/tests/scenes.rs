@@ -49,8 +49,8 @@ pub(in crate::ledger) fn paused_clock() {
     c.restart("n1");
 }
 
-/// The replicas say how far they have applied their logs. That decides an election between equal
-/// logs, and an operator then forces a switchover to the replica that is not ready.
+/// Of two replicas with equal logs, the one that is ready wins an election. An operator then asks
+/// for a switchover to the other, and forces it while it is pending.
 pub(in crate::ledger) fn unready_replica() {
     let mut c = TableFixture::new(3);
     c.group(1, &["n1", "n2", "n3"]);
