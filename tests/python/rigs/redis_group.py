@@ -174,7 +174,11 @@ class RedisGroup:
     def _assert_no_crash(self) -> None:
         # Otherwise a crash could pass unnoticed, because the group fails over.
         for log in self.directory.glob("*.log"):
-            crash = CRASH_REPORT.search(log.read_text(errors="replace"))
+            text = log.read_text(errors="replace")
+            # Redis aborts on purpose when a write reaches a replica whose disk has failed.
+            if "Replica was unable to write command to disk" in text:
+                continue
+            crash = CRASH_REPORT.search(text)
             assert not crash, f"{log.stem} has crashed: {crash[0][:4000]}"
 
     def start_tenure(self) -> None:
