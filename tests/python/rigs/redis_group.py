@@ -40,6 +40,8 @@ TIMEOUT_S = 90.0
 APPEND_ONLY = ("--appendonly", "yes", "--appendfsync", "always")
 # Redis's default.
 SNAPSHOTS = ("--save", "3600", "1", "300", "100", "60", "10000")
+# Redis and Valkey log this whenever they start.
+START_BANNER = "oO0OoO0OoO0Oo"
 # What Redis, its module and Tenure's core write to the log when they fail.
 CRASH_REPORT = re.compile("(BUG REPORT START|cannot control the server|panicked at).*", re.DOTALL)
 
@@ -174,12 +176,11 @@ class RedisGroup:
     def _assert_no_crash(self) -> None:
         # Otherwise a crash could pass unnoticed, because the group fails over.
         for log in self.directory.glob("*.log"):
-            text = log.read_text(errors="replace")
-            # Redis aborts on purpose when a write reaches a replica whose disk has failed.
-            if "Replica was unable to write command to disk" in text:
-                continue
-            crash = CRASH_REPORT.search(text)
-            assert not crash, f"{log.stem} has crashed: {crash[0][:4000]}"
+            for run in log.read_text(errors="replace").split(START_BANNER):
+                crash = CRASH_REPORT.search(run)
+                # Redis aborts on purpose when a write reaches a replica whose disk has failed.
+                if crash and "Replica was unable to write command to disk" not in crash[0]:
+                    raise AssertionError(f"{log.stem} has crashed: {crash[0][:4000]}")
 
     def start_tenure(self) -> None:
         """Starts the Tenure cluster. From now on, servers start with the module."""
