@@ -27,7 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use super::state::{ReplicationImage, TableChange};
+use super::change::TableChange;
+use super::state::ReplicationImage;
 use super::{GroupId, GroupRow, REPORTS_MAX, cost, group_lock_key};
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Result, SessionId};

@@ -1,8 +1,8 @@
 //! Dispatches the commands of operators and of the rebalancer, and the proposals of primaries.
 
 use super::backlog::Sweep;
+use super::change::TableChange;
 use super::op::ChangeResult;
-use super::state::TableChange;
 use super::{
     FailureKind, GroupId, GroupRow, Migration, MigrationStep, NodeState, PrimaryOp,
     ReplicationCommand, ReplicationRejection, group_of,

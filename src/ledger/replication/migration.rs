@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::change::TableChange;
 use super::op::ChangeResult;
-use super::state::TableChange;
 use super::{
     GroupId, GroupPhase, GroupReplica, GroupRow, MIGRATIONS_MAX, ReplicationOutcome,
     ReplicationRejection, ShardRange,

@@ -24,6 +24,7 @@
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
 
 mod backlog;
+mod change;
 mod command;
 mod cost;
 mod group;

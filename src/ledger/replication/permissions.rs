@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
-use super::state::TableChange;
+use super::change::TableChange;
 use super::{
     BALANCER_KEY, ClientKind, GroupReplica, GroupRow, NodeRow, ReplicationCommand,
     ReplicationRejection, ReplicationTable, cost, group_lock_key,

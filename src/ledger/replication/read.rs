@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::state::RowKey;
+use super::change::RowKey;
 use super::{
     GroupSet, PageCursor, ReplicationQueryResult, ReplicationState, TablePage, TableRow,
     TopologyQuery, TopologyRange,

@@ -3,8 +3,8 @@
 
 use super::epochs::LogRank;
 use super::tally::{ElectionBlocker, ElectionTally};
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice, ReplicationRejection,
 };

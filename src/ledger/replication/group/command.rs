@@ -3,8 +3,8 @@
 use super::progress::HOST_REPORTS;
 use crate::base::FeatureLevel;
 use crate::ledger::history::HistoryKind;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
     GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,

@@ -8,9 +8,9 @@
 
 use super::tally::ElectionTally;
 use crate::base::Token;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::permissions::NOT_PERMITTED;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     FailureKind, GroupId, GroupPhase, GroupProgress, GroupRow, OperatorChoice,
     ReplicationRejection, cost,

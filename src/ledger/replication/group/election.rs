@@ -28,8 +28,8 @@ use super::tally::ElectionTally;
 use super::waits::PendingElection;
 use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::history::HistoryKind;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, FailureKind, GroupId, GroupPhase, GroupReplica, GroupRow,
     NodeRow, PositionHistory, PrimaryElect, PromiseUse, Promotion, PromotionCause, ReplicaPosition,

@@ -14,8 +14,8 @@ use crate::base::text::format_duration;
 use crate::base::time::{micros, millis};
 use crate::base::{CollectTree, FeatureLevel, LedgerTime, SessionId, Token};
 use crate::ledger::history::{HistoryEvent, HistoryKind};
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, ElectionBlocker, FailureKind, GroupPhase, GroupReplica, GroupRow, HostStage,
     Migration, MigrationOutcome, NodeState, PrimaryElect, Promotion, PromotionCause,

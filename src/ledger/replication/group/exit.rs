@@ -24,8 +24,8 @@ use serde::Serialize;
 
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{GroupRow, HostStage, NodeRow, REPLICAS_MAX, ReplicationMode};
 
 /// A file that a process keeps locked until it exits.

@@ -9,8 +9,8 @@
 use crate::base::tagged::{Decode, Encode};
 use crate::base::{SessionId, Token};
 use crate::ledger::locks::LockChange;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     FailsafeEndpoint, GroupProgress, GroupReplica, GroupRow, Promotion, ReplicationTable,
 };

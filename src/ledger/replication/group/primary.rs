@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     AbortReason, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition, Migration,
     MigrationOutcome, MigrationStep, PrimaryElect, PromotionCause, ReplicaPosition,

@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::epochs::{EpochHistory, LogRank};
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{FeatureLevel, LedgerTime, SessionId, Token};
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ApplyProgress, EventSummary, FailureKind, GroupId, GroupPhase, GroupRow, LogPosition,
     PositionHistory, PositionReport, ReplicaId, ReplicaPosition, ReplicationRejection, SlowWrites,

@@ -7,9 +7,9 @@
 
 use crate::base::SessionId;
 use crate::ledger::AclTable;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::cost;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ClientKind, DROPS_MAX, ExitLock, GroupId, GroupRow, HostSpec, HostStage, NODES_MAX, NodeRow,
     NodeSpec, NodeState, Persistence, REPLICA_HOSTS_MAX, ReplicationRejection,

@@ -12,7 +12,7 @@ use super::tally::{ElectionTally, Reporter};
 use crate::base::LedgerTime;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::format_duration;
-use crate::ledger::replication::state::TableChange;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::{
     ElectionResult, ElectionRule, GroupProgress, GroupReplica, GroupRow, ReplicationMode,
 };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
 use crate::ledger::replication::shard::range::share_a_shard;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     ABORTED_MIGRATIONS_MAX, AbortReason, GroupId, GroupReplica, GroupRow, Migration, MigrationKind,
     MigrationOutcome, MigrationStep, NodeState, REASSIGNED_RANGES_MAX, ReplicationOutcome,

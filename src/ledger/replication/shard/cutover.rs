@@ -1,8 +1,8 @@
 //! The steps of a shard migration, which the primaries of its two groups propose.
 
 use crate::base::Token;
+use crate::ledger::replication::change::TableChange;
 use crate::ledger::replication::op::ChangeResult;
-use crate::ledger::replication::state::TableChange;
 use crate::ledger::replication::{
     GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOp, MigrationOutcome,
     MigrationStep, ReplicaPosition, ReplicationMode, ReplicationRejection,
