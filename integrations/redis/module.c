@@ -2,16 +2,12 @@
 //
 //   loadmodule tenure_redis.so group NAME address HOST:PORT node_id ID [SETTING VALUE]...
 
-#include <unistd.h>
-
 #include "module.h"
 
 #define SHUTDOWN_TIMEOUT_MS 10000
 // The server's clients wait during these two.
 #define REGISTER_TIMEOUT_MS 2000
 #define SWITCHOVER_TIMEOUT_MS 3000
-// Time for discovery to learn of a switchover.
-#define DISCOVERY_DELAY_US 100000
 #define OPEN_RETRY_MS 1000
 // The server's clients wait while the module is being disabled, and Tenure may be down.
 #define DISABLE_TIMEOUT_MS 500
@@ -97,6 +93,9 @@ static void close_replica(void) {
 // running as a replica.
 static void on_persistence(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase,
                            void* data) {
+  if (phase == REDISMODULE_SUBEVENT_PERSISTENCE_ENDED ||
+      phase == REDISMODULE_SUBEVENT_PERSISTENCE_FAILED)
+    server_resume_listening(ctx);
   if (phase != REDISMODULE_SUBEVENT_PERSISTENCE_SYNC_RDB_START) return;
   if (!is_running || !gate_has_permit()) return;
   gate_look_for_writes(ctx);  // The snapshot will reset the count of changes.
@@ -110,8 +109,9 @@ static void on_persistence(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t
     RedisModule_Log(ctx, "warning", "cannot switch over before the snapshot: %s", err.message);
   // After a timeout the handover may already be under way, so disconnect the clients then too.
   if (status == TENURE_OK || status == TENURE_ERR_TIMEOUT) {
-    // A client that came back now would wait for the whole snapshot.
-    usleep(DISCOVERY_DELAY_US);
+    // Discovery may still name this server. A client that returned would wait for the whole
+    // snapshot, whereas one that is refused asks again.
+    server_pause_listening(ctx);
     clients_close_others(ctx);
   }
   host_thaw();

@@ -42,6 +42,11 @@ void server_configure(RedisModuleCtx* ctx);
 // Undoes a change to a setting that the module depends on.
 void server_enforce_settings(RedisModuleCtx* ctx);
 void server_read_settings(RedisModuleCtx* ctx);
+// Refuses new TCP connections. No client's command may run before server_resume_listening(),
+// because CONFIG REWRITE would make the change permanent.
+void server_pause_listening(RedisModuleCtx* ctx);
+// Does nothing unless listening is paused.
+void server_resume_listening(RedisModuleCtx* ctx);
 
 // clients.c: closing connections, which makes Sentinel clients ask for the primary again
 

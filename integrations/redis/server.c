@@ -5,8 +5,11 @@
 #include "module.h"
 
 #define COUNT(array) (sizeof array / sizeof array[0])
+#define LISTEN_RETRY_MS 1000
 
 struct server_settings server_settings;
+// The value of `bind` that server_resume_listening() restores, or NULL.
+static char* paused_addresses;
 
 static const char* const required_commands[] = {"CLIENT", "CONFIG", "FUNCTION", "PUBLISH",
                                                 "REPLICAOF"};
@@ -124,4 +127,27 @@ void server_read_settings(RedisModuleCtx* ctx) {
   char* priority = read_setting(ctx, "replica-priority");
   server_settings.replica_priority = atol(priority);
   free(priority);
+}
+
+// An empty `bind` closes both the plain and the TLS listeners.
+void server_pause_listening(RedisModuleCtx* ctx) {
+  paused_addresses = read_setting(ctx, "bind");
+  CALL(ctx, "CONFIG", "ccc", "SET", "bind", "");
+}
+
+// Another process may have taken the port. Exiting would lose the data that Redis could not save.
+static void listen_again(RedisModuleCtx* ctx, void* addresses) {
+  RedisModuleCallReply* reply = RedisModule_Call(ctx, "CONFIG", "ccc", "SET", "bind", addresses);
+  if (RedisModule_CallReplyType(reply) == REDISMODULE_REPLY_ERROR) {
+    RedisModule_Log(ctx, "warning", "cannot listen on %s again; retrying", (char*)addresses);
+    RedisModule_CreateTimer(ctx, LISTEN_RETRY_MS, listen_again, addresses);
+  } else {
+    free(addresses);
+  }
+  RedisModule_FreeCallReply(reply);
+}
+
+void server_resume_listening(RedisModuleCtx* ctx) {
+  if (paused_addresses) listen_again(ctx, paused_addresses);
+  paused_addresses = NULL;
 }

@@ -246,6 +246,9 @@ def test_primary_switches_over_before_its_final_snapshot(start_group):
         group.call(primary, "CONFIG", "SET", "rdb-key-save-delay", 1_000_000_000)
         group.processes[primary].terminate()
         client.wait_for_writes(*map(group.address, group.others(primary)))
+        # A client whose discovery is late returns here. It would wait for the whole snapshot.
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(group.address(primary).split(":"), LIMIT).close()
         assert group.processes[primary].poll() is None
         group.kill(primary)
         written = {number for _, number in client.acknowledged}
@@ -281,15 +284,44 @@ def test_failsafe_is_reachable_although_the_own_name_is_loopback(start_group, tm
         server.kill()
 
 
+def break_snapshots(group, name):
+    (snapshot := group.directory / name / "dump.rdb").unlink(missing_ok=True)
+    snapshot.mkdir()
+
+
 def test_primary_whose_final_snapshot_fails_stays_as_a_replica(start_group):
     group = start_group(*SNAPSHOTS)
     primary = group.write("SET", "k", "v")
-    (group.directory / primary / "dump.rdb").unlink(missing_ok=True)
-    (group.directory / primary / "dump.rdb").mkdir()
+    break_snapshots(group, primary)
+    addresses = group.call(primary, "CONFIG", "GET", "bind")
     group.processes[primary].terminate()
     wait_for(lambda: group.info(primary)["role"] == "slave", "the switchover")
+    assert group.call(primary, "CONFIG", "GET", "bind") == addresses
     assert wait_for(lambda: group.call(primary, "GET", "k"), "the data") == "v"
     wait_for(lambda: 200 in map(group.probe, group.others(primary)), "a successor")
+
+
+def test_failed_shutdown_does_not_save_the_closed_port(start_group):
+    group = start_group(*SNAPSHOTS)
+    primary = group.write("SET", "k", "v")
+    break_snapshots(group, primary)
+    with connect(group.address(primary), LIMIT) as connection:
+        connection.send_packed_command([b"SHUTDOWN NOW\r\nCONFIG REWRITE\r\n"])
+        wait_for(lambda: group.info(primary)["role"] == "slave", "the switchover")
+    assert 'bind ""' not in (group.directory / f"{primary}.conf").read_text()
+
+
+def test_failed_shutdown_waits_for_a_port_that_was_taken(start_group):
+    group = start_group(*SNAPSHOTS)
+    primary = group.write("SET", "k", "v")
+    break_snapshots(group, primary)
+    group.call(primary, "CONFIG", "SET", "rdb-key-save-delay", 5_000_000)
+    host, port = group.address(primary).split(":")
+    group.processes[primary].terminate()
+    log = group.directory / f"{primary}.log"
+    with wait_for(lambda: socket.create_server((host, int(port))), "the port to be free", 0.01):
+        wait_for(lambda: "cannot listen" in log.read_text(), "the snapshot to fail")
+    assert wait_for(lambda: group.call(primary, "GET", "k"), "the data") == "v"
 
 
 @pytest.mark.parametrize("options", [SNAPSHOTS, APPEND_ONLY], ids=["snapshot", "append-only"])
