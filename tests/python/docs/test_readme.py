@@ -70,7 +70,9 @@ def test_pytest_example_passes(tmp_path):
     # Only an installed wheel registers the plugin.
     options = ["-p", "tenure.pytest_plugin", f"--basetemp={tmp_path / 'temporary'}"]
     command = [sys.executable, "-m", "pytest", *options]
-    assert " 1 passed" in native.run(command, 4 * LIMIT, cwd=tmp_path).stdout
+    output = native.run(command, 4 * LIMIT, cwd=tmp_path).stdout
+    assert " 1 passed" in output
+    assert "RuntimeWarning" not in output
 
 
 def test_first_screen_has_the_demo_and_the_tests():
