@@ -42,7 +42,7 @@ void server_configure(RedisModuleCtx* ctx);
 // Undoes a change to a setting that the module depends on.
 void server_enforce_settings(RedisModuleCtx* ctx);
 void server_read_settings(RedisModuleCtx* ctx);
-// Refuses new TCP connections. No client's command may run before server_resume_listening(),
+// Refuses new TCP connections. Call server_resume_listening() before any client's command runs,
 // because CONFIG REWRITE would make the change permanent.
 void server_pause_listening(RedisModuleCtx* ctx);
 // Does nothing unless listening is paused.

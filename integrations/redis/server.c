@@ -136,15 +136,17 @@ void server_pause_listening(RedisModuleCtx* ctx) {
 }
 
 // Another process may have taken the port. Exiting would lose the data that Redis could not save.
-static void listen_again(RedisModuleCtx* ctx, void* addresses) {
-  RedisModuleCallReply* reply = RedisModule_Call(ctx, "CONFIG", "ccc", "SET", "bind", addresses);
-  if (RedisModule_CallReplyType(reply) == REDISMODULE_REPLY_ERROR) {
-    RedisModule_Log(ctx, "warning", "cannot listen on %s again; retrying", (char*)addresses);
+static void listen_again(RedisModuleCtx* ctx, void* data) {
+  char* addresses = data;
+  // An operator may have chosen other addresses meanwhile.
+  if (setting_equals(ctx, "bind", ""))
+    RedisModule_FreeCallReply(RedisModule_Call(ctx, "CONFIG", "ccc", "SET", "bind", addresses));
+  if (addresses[0] && setting_equals(ctx, "bind", "")) {
+    RedisModule_Log(ctx, "warning", "cannot listen on %s again; retrying", addresses);
     RedisModule_CreateTimer(ctx, LISTEN_RETRY_MS, listen_again, addresses);
   } else {
     free(addresses);
   }
-  RedisModule_FreeCallReply(reply);
 }
 
 void server_resume_listening(RedisModuleCtx* ctx) {
