@@ -132,8 +132,9 @@ def broken_personalities(binary: Path) -> list[int]:
     (section,) = re.findall(r" \.eh_frame +\w+ +(\w+) ", listing)
     relocated = {int(at, 16) for at in re.findall(r"^(\w{16}) .*_RELATIVE ", listing, re.MULTILINE)}
     frames = run(["readelf", "--debug-dump=frames", binary]).stdout
-    entry = r'^(\w+) \w+ 0+ CIE\n.*\n.*"zPLR"\n(?:.*\n){3} +Augmentation data: +9b((?: \w\w){4})'
+    entry = r'^(\w+) \w+ 0+ CIE\n.*\n.*"zPLR"\n(?:.*\n){3} +Augmentation data: +9[bc]((?: \w\w){4})'
     # The 20th byte of such an entry starts the distance from that byte to the routine's pointer.
+    # On Arm, the distance has 8 bytes, but the first 4 are enough for a binary of less than 2 GB.
     pointers = [
         int(section, 16)
         + int(offset, 16)
