@@ -565,8 +565,8 @@ int32_t tenure_heartbeat_receiver_open(struct tenure_gate gate,
  * Applies a heartbeat. Reply to the controller only after this call has returned.
  *
  * @param receiver Receiver handle.
- * @param primary The server that the heartbeat names as the primary. Another server's name grants
- *   nothing, and has the effect of tenure_gate_observe().
+ * @param primary The server that the heartbeat names as the primary. Another server's name ends
+ *   the lease, unless the version is lower than an earlier one, which fails as #TENURE_ERR_FENCED.
  * @param version The controller's version, which may be 0. The epoch is `version + 1`.
  * @param ttl_ms Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`.
  * @param err Receives error details. May be NULL.

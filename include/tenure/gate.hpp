@@ -44,7 +44,8 @@ class [[nodiscard]] HeartbeatReceiver {
 
   /// Applies a heartbeat. Fails unless it has granted or renewed the lease, which the first one on
   /// a connection never does. Reply to the controller only after this call has returned.
-  /// @param primary The server that the heartbeat names. Another server's name grants nothing.
+  /// @param primary The server that the heartbeat names. Another server's name ends the lease,
+  ///   unless the version is lower than an earlier one, which fails as Status::Fenced.
   /// @param version The controller's version, which may be 0. The epoch is `version + 1`.
   /// @param ttl Lease TTL, which counts from the previous heartbeat on the connection.
   Result<void> receive(std::string_view primary, uint64_t version, milliseconds ttl) {

@@ -73,7 +73,8 @@ enum tenure_reason
    */
   TENURE_REASON_HEARTBEAT_REJECTED = 12,
   /**
-   * No lease was granted since tenure_gate_reset(), or since a replica group reset the gate.
+   * No lease was granted since tenure_gate_reset(), since a replica group reset the gate, or
+   * since a heartbeat named another server in the current version.
    */
   TENURE_REASON_RESET = 13,
   /**

@@ -125,7 +125,7 @@ class DenialReason(_StrEnum):
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
     - ``HEARTBEAT_REJECTED``: the gate has no lease, and has rejected a heartbeat.
-    - ``RESET``: the gate has had no lease since ``reset()``.
+    - ``RESET``: no lease since ``reset()``, or since a heartbeat that named another server.
     - ``POISONED``: an earlier failure disabled the node.
     - ``FORKED``: the gate belongs to the parent process.
     - ``CLOSED``: the gate was shut down permanently by ``close()``.

@@ -95,9 +95,9 @@ class HeartbeatReceiver(NonCopyable):
     def receive(self, primary: str, version: int, *, ttl: Duration) -> None:
         """Applies a heartbeat. Reply to the controller only after this call.
 
-        ``primary`` is the server that the heartbeat names. Another server's name grants nothing,
-        and has the effect of :meth:`Gate.observe`. ``version`` is the controller's version, which
-        may be 0. The epoch is ``version + 1``.
+        ``primary`` is the server that the heartbeat names. Another server's name ends the lease,
+        unless the version is lower than an earlier one, which raises ``FencedError``. ``version``
+        is the controller's version, which may be 0. The epoch is ``version + 1``.
 
         Returns only if the lease was granted or renewed. Raises ``DeniedError`` for another
         server's name, for the first heartbeat on the connection or after :meth:`Gate.reset`, and if

@@ -98,7 +98,8 @@ pub enum DenialReason {
     WatchdogExpired = 11,
     /// The gate has no lease, and has rejected a heartbeat since it last had one.
     HeartbeatRejected = 12,
-    /// The host or its replica group has reset the gate, and no lease has been granted since.
+    /// The host, its replica group or a heartbeat that names another server has reset the gate, and
+    /// no lease has been granted since.
     Reset = 13,
 }
 

@@ -240,6 +240,26 @@ impl Publisher {
         Ok(())
     }
 
+    /// Handles a heartbeat of `epoch` that names another node, `holder`. Unless this fails, the
+    /// gate has no lease afterwards, and no heartbeat that was sent earlier can grant one. A
+    /// switchover names the successor in the current epoch, which this node keeps, because the
+    /// controller may abandon the switchover. The caller persists the epoch.
+    ///
+    /// # Errors
+    /// [`Status::Fenced`] if a higher epoch has been seen, and the errors of
+    /// [`Publisher::observe`]. The gate is unchanged.
+    pub fn concede(&mut self, epoch: u64, holder: &str, events: &mut Vec<GateEvent>) -> Result<()> {
+        self.check_alive()?;
+        self.check_epoch(epoch, true)?;
+        if epoch > self.epoch_seen || self.other_holder.is_some() {
+            return self.observe(epoch, holder, events);
+        }
+        // Unlike a reset, this lets a drain continue.
+        self.nonces.clear();
+        self.drop_lease(DenialReason::Reset, events);
+        Ok(())
+    }
+
     /// Drops the lease for an external reason, such as session loss.
     ///
     /// # Errors

@@ -33,7 +33,8 @@ pub enum tenure_reason {
     /// The gate has no lease, and has rejected a heartbeat since it last had one. The error of
     /// tenure_gate_heartbeat() says why.
     HeartbeatRejected = 12,
-    /// No lease was granted since tenure_gate_reset(), or since a replica group reset the gate.
+    /// No lease was granted since tenure_gate_reset(), since a replica group reset the gate, or
+    /// since a heartbeat named another server in the current version.
     Reset = 13,
     /// Only for writes that name a shard: another group owns the shard. Redirect the client.
     Away = 32,

@@ -297,8 +297,17 @@ impl Gate {
     /// much; a storage error if the epoch cannot be persisted.
     pub fn observe(&self, epoch: u64, holder: &str) -> Result<()> {
         NodeId::from_argument("holder", holder)?;
+        self.give_way(epoch, |publisher, events| publisher.observe(epoch, holder, events))
+    }
+
+    /// Tells the publisher of another node's `epoch` through `report`, and persists that epoch.
+    fn give_way(
+        &self,
+        epoch: u64,
+        report: impl FnOnce(&mut Publisher, &mut Vec<GateEvent>) -> Result<()>,
+    ) -> Result<()> {
         let is_stored = self.step(|publisher, _, events| {
-            publisher.observe(epoch, holder, events)?;
+            report(publisher, events)?;
             Ok(publisher.is_stored(epoch))
         })?;
         // Persist after closing, so that a storage failure cannot leave the gate open.

@@ -48,11 +48,12 @@ impl Gate {
 
 impl HeartbeatReceiver {
     /// Applies a heartbeat that names `primary` in the controller's `version`, which starts at 0.
-    /// The epoch is `version + 1`. Another server's name grants nothing, and closes the gate if its
-    /// epoch is the highest seen. Reply to the controller only after this returns.
+    /// The epoch is `version + 1`. Another server's name ends the lease, unless the version is
+    /// lower than an earlier one. Reply to the controller only after this returns.
     ///
     /// # Errors
-    /// As [`Gate::heartbeat`]. [`Status::Denied`] also for another server's name, and for the first
+    /// As [`Gate::heartbeat`], which includes [`Status::Fenced`] for a lower version, whichever
+    /// server it names. [`Status::Denied`] also for another server's name, and for the first
     /// heartbeat on the connection or after a reset. [`Status::Misuse`] if this server has no name.
     pub fn receive(&self, primary: &str, version: u64, ttl: Duration) -> Result<()> {
         let primary = NodeId::from_argument("primary", primary)?;
@@ -65,7 +66,13 @@ impl HeartbeatReceiver {
             if primary == *name {
                 return self.renew(version, ttl, nonce);
             }
-            self.gate.observe(epoch_of(version)?, primary.as_str())?;
+            // The controller takes the reply as proof that the lease has ended.
+            let epoch = epoch_of(version)?;
+            self.gate
+                .give_way(epoch, |publisher, events| {
+                    publisher.concede(epoch, primary.as_str(), events)
+                })
+                .map_err(|error| in_versions(error, version))?;
             let message = format!(
                 "cannot accept the heartbeat: it names {primary} as the primary, and this server \
                  is {name}"

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tenure::base::{Config, Result, Status};
+use tenure::gate::Verdict;
 use tenure::node::{Gate, HeartbeatReceiver};
 
 use crate::virtual_node::VirtualNode;
@@ -79,7 +80,7 @@ fn lease_ends_a_ttl_after_the_previous_heartbeat() {
 fn another_name_closes_the_gate_and_never_grants() {
     let (_v, gate) = open();
     let receiver = granted(&gate, 1);
-    assert_eq!(status(receiver.receive("b", 0, TTL)), Status::Denied);
+    assert_eq!(status(receiver.receive("b", 0, TTL)), Status::Fenced);
     assert!(gate.enter().is_ok(), "old news changes nothing");
     for _ in 0..3 {
         assert_eq!(status(receiver.receive("b", 2, TTL)), Status::Denied);
@@ -90,6 +91,37 @@ fn another_name_closes_the_gate_and_never_grants() {
     assert_eq!(status(receiver.receive_unnamed(2, TTL)), Status::Fenced);
     receiver.receive(ME, 3, TTL).unwrap();
     assert_eq!(gate.check().unwrap(), 4);
+}
+
+/// Follows "Switchover" in docs/reference/heartbeats.md, and then abandons the switchover.
+#[test]
+fn another_name_in_the_current_version_ends_the_lease() {
+    let (_v, gate) = open();
+    let (timed_out, receiver) = (granted(&gate, 1), granted(&gate, 1));
+    let permit = gate.enter().unwrap();
+    assert_eq!(status(receiver.receive("b", 1, TTL)), Status::Denied);
+    assert!(gate.enter().is_err());
+    assert_eq!(permit.finish(), Verdict::Uncertain);
+
+    // This heartbeat has waited in a connection that the controller has given up.
+    assert_eq!(status(timed_out.receive(ME, 1, TTL)), Status::Denied);
+    assert!(gate.enter().is_err());
+
+    receiver.receive(ME, 1, TTL).unwrap();
+    assert_eq!(gate.check().unwrap(), 2);
+}
+
+#[test]
+fn another_name_lets_a_drain_retire_the_version() {
+    let (_v, gate) = open();
+    let receiver = granted(&gate, 1);
+    let permit = gate.enter().unwrap();
+    assert_eq!(status(gate.drain(Duration::ZERO)), Status::Timeout);
+    assert_eq!(status(receiver.receive("b", 1, TTL)), Status::Denied);
+    assert_eq!(permit.finish(), Verdict::Uncertain);
+    gate.drain(Duration::ZERO).unwrap();
+    assert_eq!(status(receiver.receive(ME, 1, TTL)), Status::Denied);
+    receiver.receive(ME, 2, TTL).unwrap();
 }
 
 #[test]
