@@ -48,6 +48,21 @@ async def test_receiver_grants_only_to_the_named_primary(api):
     await api(node.close())
 
 
+def test_switchover_stops_the_writes_until_it_is_abandoned():
+    with tenure.Node(node_id="a") as node, node.gate(refresh_window=10) as gate:
+        receiver = gate.heartbeat_receiver()
+        assert [renews(receiver, "a", 6, ttl=300) for _ in range(2)] == [False, True]
+        with pytest.raises(tenure.FencedError):
+            receiver.receive("b", 5, ttl=300)
+        with pytest.raises(tenure.UncertainError), gate.write():
+            assert not renews(receiver, "b", 6, ttl=300)
+        with pytest.raises(tenure.DeniedError):
+            gate.write()
+        assert renews(receiver, "a", 6, ttl=300)
+        with gate.write() as permit:
+            assert permit.epoch == 7
+
+
 def test_server_without_a_name_rejects_a_named_heartbeat_and_keeps_its_epoch():
     with tenure.Node() as node, node.gate(refresh_window=10) as gate:
         with pytest.raises(tenure.MisuseError, match="node_id"):
